@@ -1,4 +1,4 @@
-//! Gives the client's requests to the protocol, and its results back as a server's answers.
+//! Gives the client's requests to the protocol, and returns its results.
 
 use crate::error::{Error, Result};
 use crate::format::{Root, State as RootState};
@@ -6,15 +6,13 @@ use crate::protocol::{Appended, Log, Manifest};
 use crate::staged::stage;
 use crate::stream::Stream;
 use bytes::Bytes;
-use highwater_api::Code;
 use highwater_base::{Digest, Incarnation, Lock as _, Millis, Offset, limits};
-use highwater_client::backend::{self, Backend, Owner, Staged, State, rejection};
+use highwater_client::backend::{self, Backend, Failure, Owner, Staged, State};
 use highwater_client::snapshot::ChunkId;
 use highwater_client::{
-    Answer, Append, Create, From as ReadFrom, Head, Key, Outcome, ProducerRejection, Read, ReadResponse, Receipt,
-    Rejection, Written,
+    Answer, Append, Cause, Create, From as ReadFrom, Head, Key, Outcome, ProducerRejection, Read, ReadResponse,
+    Receipt, Written,
 };
-use highwater_objects::Fault;
 use std::fmt;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -62,7 +60,7 @@ impl Handle {
     fn as_owner<T>(&self, owner: Owner, operation: impl AsyncFnOnce(&Log<'_>, u64) -> Result<T>) -> Answer<T> {
         let epoch = owner.epoch.unwrap_or_default();
         match self.write(Some(owner.incarnation), async |log| operation(log, epoch).await) {
-            Err(error @ Error::Fenced(_)) => refuse(coded(409, Code::NotDatabaseOwner), &error),
+            Err(error @ Error::Fenced(_)) => Failure::new(Cause::NotOwner, error).into_answer(),
             result => answer(result),
         }
     }
@@ -93,7 +91,9 @@ fn receipt(key: &Key, body: &[u8], result: Result<Appended>) -> Answer<Written> 
         } else {
             ProducerRejection::StaleEpoch { epoch: *current }
         };
-        return refuse(Rejection { producer: Some(producer), ..rejection(403) }, error);
+        let mut failure = Failure::new(Cause::Forbidden, error);
+        failure.producer = Some(producer);
+        return failure.into_answer();
     }
     answer(result).map(|appended| {
         Written::Receipt(Receipt {
@@ -108,39 +108,16 @@ fn receipt(key: &Key, body: &[u8], result: Result<Appended>) -> Answer<Written> 
     })
 }
 
-fn coded(status: u16, code: Code) -> Rejection {
-    Rejection { code: code.name().to_owned(), ..rejection(status) }
-}
-
-fn refuse<T>(rejection: Rejection, error: &Error) -> Answer<T> {
-    backend::answer(Outcome::Refused(rejection), error.to_string())
-}
-
 fn answer<T>(result: Result<T>) -> Answer<T> {
     let error = match result {
         Ok(value) => return backend::answer(Outcome::Done(value), String::new()),
         Err(error) => error,
     };
-    let rejection = match &error {
-        // A write that fails like this may have taken effect.
-        Error::Request(Fault::Unavailable(_)) | Error::Contended | Error::WentBack => {
-            return backend::answer(Outcome::Unknown, error.to_string());
-        }
-        Error::Missing(_) | Error::Corrupt(_) => {
-            let code = Code::StoredBytesDamaged.name().to_owned();
-            return Answer { code, ..backend::answer(Outcome::Unknown, error.to_string()) };
-        }
-        Error::NotFound | Error::NotInSnapshot => rejection(404),
-        Error::Replaced => rejection(412),
-        Error::Retained(retained) => Rejection { next: Some(Offset(*retained)), ..rejection(410) },
-        Error::BeyondEnd(end) => Rejection { next: Some(Offset(*end)), ..rejection(416) },
-        Error::Closed | Error::Fenced(_) | Error::OtherType(_) | Error::SnapshotChanged => rejection(409),
-        Error::RootMissing | Error::RootCorrupt | Error::Version(_) | Error::Unsafe { .. } | Error::Setup(_) => {
-            rejection(400)
-        }
-        Error::Request(_) | Error::KeyNeeded | Error::WrongKey | Error::NotEncrypted => rejection(403),
-    };
-    refuse(rejection, &error)
+    let mut failure = Failure::new(error.kind(), &error);
+    if let Error::Retained(offset) | Error::BeyondEnd(offset) = error {
+        failure.next = Some(Offset(offset));
+    }
+    failure.into_answer()
 }
 
 fn state(root: Root, end: u64) -> State {

@@ -1,5 +1,6 @@
 //! Why an operation on a stream in a bucket failed.
 
+use highwater_client::Cause;
 use highwater_objects::Fault;
 
 /// Why an operation on a stream in a bucket failed. Objects are named relative to the stream's URL.
@@ -93,10 +94,26 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn kind(&self) -> Cause {
+        match self {
+            Self::Request(Fault::Unavailable(_)) | Self::Contended | Self::WentBack => Cause::Unavailable,
+            Self::Missing(_) | Self::Corrupt(_) => Cause::Damaged,
+            Self::NotFound | Self::NotInSnapshot => Cause::NotFound,
+            Self::Replaced => Cause::Replaced,
+            Self::Retained(_) => Cause::Gone,
+            Self::BeyondEnd(_) => Cause::BeyondEnd,
+            Self::Closed | Self::Fenced(_) | Self::OtherType(_) | Self::SnapshotChanged => Cause::Conflict,
+            Self::RootMissing | Self::RootCorrupt | Self::Version(_) | Self::Unsafe { .. } | Self::Setup(_) => {
+                Cause::Invalid
+            }
+            Self::Request(_) | Self::KeyNeeded | Self::WrongKey | Self::NotEncrypted => Cause::Forbidden,
+        }
+    }
+
     /// Whether the same operation may succeed later, without an operator.
     #[must_use]
     pub fn is_temporary(&self) -> bool {
-        matches!(self, Self::Request(Fault::Unavailable(_)) | Self::Contended | Self::WentBack)
+        self.kind() == Cause::Unavailable
     }
 
     /// Whether the command line or the environment is wrong.
@@ -106,7 +123,7 @@ impl Error {
     }
 
     pub(crate) fn is_damage(&self) -> bool {
-        matches!(self, Self::Missing(_) | Self::Corrupt(_))
+        self.kind() == Cause::Damaged
     }
 }
 

@@ -2,8 +2,8 @@
 
 use futures_channel::oneshot;
 use futures_util::{FutureExt as _, TryFutureExt as _};
-use highwater_client::backend::{Staged, answer};
-use highwater_client::{Answer, Outcome, Written};
+use highwater_client::backend::{Failure, Staged};
+use highwater_client::{Answer, Cause, Written};
 use highwater_objects::{Fault, Pending};
 use std::thread::{Builder, JoinHandle};
 
@@ -32,6 +32,8 @@ impl Staged for StagedAppend {
 
     fn finish(mut self: Box<Self>) -> Answer<Written> {
         self.release();
-        self.thread.join().unwrap_or_else(|_| answer(Outcome::Unknown, "an upload's thread has failed".to_owned()))
+        self.thread
+            .join()
+            .unwrap_or_else(|_| Failure::new(Cause::Unavailable, "an upload's thread has failed").into_answer())
     }
 }

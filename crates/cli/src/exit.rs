@@ -1,22 +1,30 @@
 //! Exit statuses and error reporting.
 
+use highwater_client::code::{Code, Coded, Exit};
 use highwater_client::{SetupError, UrlError};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use std::fmt::Display;
 use std::io::ErrorKind;
 use std::process::ExitCode;
 
 pub use highwater_server::exit::{Status, status_of, usage_error, with};
 
-/// Maps an error code of the extension's library to an exit status.
-pub fn of<E: std::error::Error + Send + Sync + 'static>(code: fn(&E) -> &str) -> impl Fn(E) -> anyhow::Error {
-    move |error| {
-        let status = match code(&error) {
-            "not_bound" | "not_found" | "database_missing" | "empty" | "empty_stream" => Status::NotFound,
-            "url" | "token_file" | "ca_file" | "invalid_option" => Status::Wrong,
-            "busy" | "in_use" | "exclusive_lock" | "unreachable" | "unavailable" | "synced_timeout" => Status::Later,
-            _ => Status::Failed,
-        };
-        with(status, error.to_string())
+/// Gives a database's error the exit status of its code.
+pub fn of(error: impl Coded + Display) -> anyhow::Error {
+    with(status_for(error.kind()), error.to_string())
+}
+
+/// An error whose message is its code and `text`.
+pub(crate) fn coded(code: Code, text: impl Display) -> anyhow::Error {
+    with(status_for(code), format!("{code}: {text}"))
+}
+
+fn status_for(code: Code) -> Status {
+    match code.row().exit {
+        Exit::Usage => Status::Wrong,
+        Exit::NotFound => Status::NotFound,
+        Exit::Later => Status::Later,
+        _ => Status::Failed,
     }
 }
 

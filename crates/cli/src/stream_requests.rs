@@ -3,7 +3,9 @@
 use crate::exit::{self, Status};
 use crate::setup;
 use anyhow::{Context as _, Result};
-use highwater_client::{Answer, Client, From, Head, Nodes, Options, Outcome, Read, Rejection, Stream, StreamUrl};
+use highwater_client::{
+    Answer, Cause, Client, From, Head, Nodes, Options, Outcome, Read, Rejection, Stream, StreamUrl,
+};
 use std::sync::Arc;
 
 /// The stream at a URL, authenticated with the token from the environment.
@@ -34,9 +36,10 @@ pub fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
     if let Outcome::Refused(rejection) = &answer.outcome {
         message.push_str(&advice(url.as_str(), rejection));
     }
+    let cause = answer.cause();
     match answer.outcome {
         Outcome::Done(done) => Ok(done),
-        Outcome::Refused(rejection) if matches!(rejection.status, 404 | 410) => {
+        Outcome::Refused(_) if matches!(cause, Some(Cause::NotFound | Cause::Gone)) => {
             Err(exit::with(Status::NotFound, format!("{url}: {message}")))
         }
         Outcome::Refused(rejection) if rejection.status == 503 || rejection.status == 429 => {
@@ -46,7 +49,7 @@ pub fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
         Outcome::Redirected => {
             Err(exit::with(Status::Failed, format!("{url}: redirects are not followed; use the final URL")))
         }
-        Outcome::Unknown if answer.status == 0 => {
+        Outcome::Unknown if cause == Some(Cause::NoResponse) => {
             Err(exit::with(Status::Later, format!("{url}: no response ({message}); {}", setup::NO_RESPONSE)))
         }
         Outcome::Unknown => Err(exit::with(

@@ -6,8 +6,10 @@
 #![allow(missing_docs, reason = "the items are those of `Stream` and `Snapshots`, under the same names")]
 
 use crate::HeadAnswer;
+use crate::cause::Cause;
 use crate::classify::{Answer, BUCKET_CODE, Outcome, Rejection, Written};
 use crate::head::{Head, Identity, PROTOCOL};
+use crate::producer::ProducerRejection;
 use crate::requests::{Append, ChunkId, Create, Key, Read, ReadResponse};
 pub use crate::rules::{Pacing, Transport};
 use bytes::Bytes;
@@ -163,7 +165,38 @@ pub(crate) fn identity() -> Identity {
     Identity { protocol: PROTOCOL, cluster_id: "bucket".to_owned() }
 }
 
-/// A definite rejection, with the status that a server would give.
+/// A request that a bucket has not served.
+#[derive(Debug, Clone)]
+#[non_exhaustive]
+pub struct Failure {
+    pub cause: Cause,
+    pub message: String,
+    /// The first retained offset for [`Cause::Gone`], and the stream's end for [`Cause::BeyondEnd`].
+    pub next: Option<Offset>,
+    /// How another writer has fenced an append.
+    pub producer: Option<ProducerRejection>,
+}
+
+impl Failure {
+    #[must_use]
+    pub fn new(cause: Cause, message: impl ToString) -> Self {
+        Self { cause, message: message.to_string(), next: None, producer: None }
+    }
+
+    #[must_use]
+    pub fn into_answer<T>(self) -> Answer<T> {
+        let Self { cause, message, next, producer } = self;
+        let (code, status) = cause.bucket_fields();
+        let outcome = match cause {
+            // A write that fails like this may have taken effect.
+            Cause::Unavailable | Cause::Damaged => Outcome::Unknown,
+            _ => Outcome::Refused(Rejection { next, producer, ..rejection(status) }),
+        };
+        Answer { outcome, status, code: code.to_owned(), message, retry_after_ms: None }
+    }
+}
+
+/// A definite rejection, with the status that a server would give. [`Failure`] needs no status.
 #[must_use]
 pub fn rejection(status: u16) -> Rejection {
     let code = BUCKET_CODE.to_owned();
@@ -184,5 +217,5 @@ pub fn answer<T>(outcome: Outcome<T>, message: String) -> Answer<T> {
 /// The answer to a request that no bucket serves.
 #[must_use]
 pub fn needs_server<T>() -> Answer<T> {
-    answer(Outcome::Refused(rejection(400)), "this needs a Highwater server, not a bucket".to_owned())
+    Failure::new(Cause::Invalid, "this needs a Highwater server, not a bucket").into_answer()
 }

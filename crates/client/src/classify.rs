@@ -1,5 +1,6 @@
 //! Classifies the response to a write as done, rejected, redirected or unknown, by what it proves.
 
+use crate::cause::Cause;
 use crate::error_body::ErrorBody;
 use crate::headers::Headers;
 use crate::message::Failure;
@@ -113,6 +114,18 @@ impl<T> Answer<T> {
         Self { code: code.to_owned(), ..Self::none(failure.said) }
     }
 
+    /// Why the request failed, or `None` if it succeeded.
+    #[must_use]
+    pub fn cause(&self) -> Option<Cause> {
+        let status = match &self.outcome {
+            Outcome::Done(_) => return None,
+            Outcome::Redirected => return Some(Cause::Redirected),
+            Outcome::Refused(rejection) => rejection.status,
+            Outcome::Unknown => self.status,
+        };
+        Some(Cause::of_bucket(&self.code).unwrap_or_else(|| Cause::of_response(status, &self.code)))
+    }
+
     /// The wrong setting that explains why there was no response.
     #[must_use]
     pub fn mistake(&self) -> Option<Mistake> {
@@ -150,7 +163,7 @@ impl<T> Answer<T> {
         };
         match (self.status, code.is_empty(), self.message.is_empty()) {
             (0, _, _) => self.message.clone(),
-            _ if self.code == BUCKET_CODE => self.message.clone(),
+            _ if self.code == BUCKET_CODE || Cause::of_bucket(&self.code).is_some() => self.message.clone(),
             (status, true, true) => match reason(status) {
                 Some(reason) => format!("HTTP {status} {reason}"),
                 None => format!("HTTP {status}"),

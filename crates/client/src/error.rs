@@ -1,5 +1,6 @@
 //! The error of a request, by what it says about the request's effect.
 
+use crate::cause::Cause;
 use crate::classify::{Answer, Outcome};
 use crate::nodes::NodesError;
 use crate::queue::{Problem, QueueError};
@@ -59,6 +60,9 @@ impl<T> Answer<T> {
         Err(match self.outcome {
             Outcome::Unknown if self.is_unsent() => Error::NotSent(message),
             Outcome::Unknown => Error::Unknown(message),
+            Outcome::Refused(rejection) if Cause::of_bucket(&self.code).is_some() => {
+                Error::Rejected { status: self.status, code: rejection.code, message, retry_after: None }
+            }
             _ => {
                 let retry_after = self.retry_after_ms.map(Duration::from_millis);
                 Error::Rejected { status: self.status, code: self.code, message, retry_after }

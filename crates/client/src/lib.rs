@@ -54,6 +54,7 @@
 // - `rules`: the pacing, parallelism and retries of a server and of a bucket; `redact`: secrets in URLs
 // - `queue`: send, receive and settle. It retries when that is safe
 // - `classify`: what a response proves, as a pure function
+// - `cause`: why a request failed; `code`: the codes of databases' errors and conditions
 // - `producer`: receipts and producer rejections; `head`: server identity and stream state
 // - `headers`, `error_body`, `retry_after`, `url`: strict parsers
 // - `manage`: requests about keys, accounts and plans; `backup`: downloading backups
@@ -76,8 +77,10 @@
 pub mod backend;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod backup;
+mod cause;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod classify;
+pub mod code;
 mod durable;
 mod error;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
@@ -137,6 +140,7 @@ pub use token::TokenSource;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub use {
     backup::{BackupClient, BackupRefused},
+    cause::Cause,
     classify::{Answer, Outcome, Rejection, WriteKind, Written, classify},
     exchange::{Unanswered, Why},
     head::{Identity, PROTOCOL},

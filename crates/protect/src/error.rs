@@ -1,7 +1,7 @@
 //! Why a start is refused, or a run ends.
 
+use highwater_client::code::{Class, Code, Coded};
 use highwater_sqlite::capture::{CaptureError, Condition};
-use highwater_sqlite::engine::StopCode;
 use std::fmt::Display;
 use std::path::PathBuf;
 
@@ -59,26 +59,20 @@ impl Error {
     pub fn code(&self) -> &str {
         match self {
             Self::Capture(condition) => &condition.code,
-            Self::Unavailable(_) => "unavailable",
-            Self::EmptyStart(_) => "database_missing",
-            Self::WrongDeployment(_) => "wrong_deployment",
-            Self::OtherOwner(_) => "other_owner",
-            Self::TakenOver => StopCode::Fenced.as_str(),
-            Self::DirectoryReplaced(_) | Self::MountChanged(_) => "file_replaced",
-            Self::Usage(_) | Self::Other(_) => "other",
+            _ => self.kind().name(),
         }
     }
 
     /// Whether another machine has taken over.
     #[must_use]
     pub fn is_fenced(&self) -> bool {
-        self.code() == StopCode::Fenced.as_str()
+        self.kind() == Code::Fenced
     }
 
     /// Whether the same request may succeed later.
     #[must_use]
     pub fn is_outage(&self) -> bool {
-        matches!(self.code(), "unavailable" | "unreachable")
+        self.class() == Class::Outage
     }
 
     /// Says what failed.
@@ -87,9 +81,24 @@ impl Error {
     }
 }
 
+impl Coded for Error {
+    fn kind(&self) -> Code {
+        match self {
+            Self::Capture(condition) => condition.kind(),
+            Self::Unavailable(_) => Code::Unavailable,
+            Self::EmptyStart(_) => Code::DatabaseMissing,
+            Self::WrongDeployment(_) => Code::WrongDeployment,
+            Self::OtherOwner(_) => Code::OtherOwner,
+            Self::TakenOver => Code::Fenced,
+            Self::DirectoryReplaced(_) | Self::MountChanged(_) => Code::FileReplaced,
+            Self::Usage(_) | Self::Other(_) => Code::Other,
+        }
+    }
+}
+
 impl From<CaptureError> for Error {
     fn from(error: CaptureError) -> Self {
-        Self::Capture(Condition::with_message(error.code(), &error))
+        Self::Capture(Condition::of(&error))
     }
 }
 

@@ -8,6 +8,7 @@ use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
 use highwater_base::{Lock as _, Millis};
+use highwater_client::code::Code;
 use highwater_sqlite::capture::Condition;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -94,7 +95,8 @@ impl Summary {
         if let Some(failure) = view.failure {
             summary.add_condition(failure.code(), failure.to_string());
         } else if list.is_empty() && summary.files == 0 {
-            let Condition { code, message, .. } = Condition::new("database_missing", "the directory has no database");
+            let Condition { code, message, .. } =
+                Condition::coded(Code::DatabaseMissing, "the directory has no database");
             summary.add_condition(&code, message);
         }
         for database in list {

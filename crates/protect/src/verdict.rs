@@ -6,6 +6,7 @@
 use crate::platform;
 use crate::tree::Uncovered;
 use highwater_base::Millis;
+use highwater_client::code::Code;
 use highwater_sqlite::capture::{Condition, Health};
 use highwater_sqlite::engine::StatusRead;
 use serde::Deserialize;
@@ -22,10 +23,10 @@ fn decide(facts: Facts) -> Option<Condition> {
     match facts {
         Facts { trouble: Some(trouble), .. } => Some(trouble),
         Facts { is_missing: true, .. } => {
-            Some(Condition::new("database_missing", "the program has not created it yet"))
+            Some(Condition::coded(Code::DatabaseMissing, "the program has not created it yet"))
         }
         Facts { is_restorable: false, .. } => {
-            Some(Condition::new("first_upload", "nothing can be restored until its first upload ends"))
+            Some(Condition::coded(Code::FirstUpload, "nothing can be restored until its first upload ends"))
         }
         Facts { .. } => None,
     }
@@ -42,8 +43,8 @@ pub(crate) fn of_running(health: Health) -> Option<Condition> {
 /// For a path of a directory that [is a gap](Uncovered::is_gap).
 #[must_use]
 pub fn of_gap(path: &Path, reason: Uncovered) -> Condition {
-    Condition::new(
-        "uncovered",
+    Condition::coded(
+        Code::Uncovered,
         format!("{} {}; protect it, or leave it out with --exclude", path.display(), reason.describe()),
     )
 }

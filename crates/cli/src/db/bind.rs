@@ -7,7 +7,7 @@ use anyhow::Result;
 use highwater_sqlite::bind::{BindOptions, Bound};
 use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
-use highwater_sqlite::replicator::{self, StreamError};
+use highwater_sqlite::replicator::{self};
 use serde_json::json;
 use std::path::Path;
 
@@ -33,8 +33,7 @@ pub fn run(
     let mut progress = Progress::new("logging");
     let page_bytes = u64::from(options.page_size);
     let mut report = |done: u64, total: u64| progress.set(done * page_bytes, total * page_bytes);
-    let bound =
-        replicator::bind_with(&disk(), file, url, options, client, &mut report).map_err(exit::of(StreamError::code))?;
+    let bound = replicator::bind_with(&disk(), file, url, options, client, &mut report).map_err(exit::of)?;
     drop(progress);
     if matches!(bound, Bound::Existing { .. }) && file_may_have_outbox(&*disk(), file).unwrap_or(false) {
         eprintln!(

@@ -4,7 +4,7 @@ use super::times::show;
 use crate::{exit, output, values};
 use anyhow::Result;
 use highwater_base::Millis;
-use highwater_sqlite::branch::{self, BranchError, BranchOptions, BranchPoint};
+use highwater_sqlite::branch::{self, BranchOptions, BranchPoint};
 use highwater_sqlite::capture;
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
@@ -19,8 +19,7 @@ pub fn run(
 ) -> Result<()> {
     let source = values::url(source);
     let access = capture::Options { nodes: client.nodes.clone(), ..Default::default() };
-    let created =
-        branch::create_with(&source, &values::url(new), point, options, client).map_err(exit::of(BranchError::code))?;
+    let created = branch::create_with(&source, &values::url(new), point, options, client).map_err(exit::of)?;
     let url = created.url;
     // The branch exists, and its key may allow nothing more.
     drop(capture::copy_access(&source, &url, access));

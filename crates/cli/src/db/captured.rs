@@ -3,7 +3,7 @@
 use super::capture::report::options;
 use crate::exit;
 use anyhow::Result;
-use highwater_sqlite::capture::{self, CaptureError, Options};
+use highwater_sqlite::capture::{self, Options};
 use std::path::{Path, PathBuf};
 
 /// The bound database that stands for `file`: its mirror, or the file itself.
@@ -17,13 +17,13 @@ pub fn is_captured(file: &Path) -> bool {
 
 /// With `force`, the file is logged even if it does not continue its stream.
 pub fn log_changes(file: &Path, force: bool) -> Result<()> {
-    capture::log_changes(file, Options { adopt: force, ..options() }).map_err(exit::of(CaptureError::code))
+    capture::log_changes(file, Options { adopt: force, ..options() }).map_err(exit::of)
 }
 
 pub fn differing_pages(file: &Path) -> Result<Vec<u32>> {
-    capture::differing_pages(file, options()).map_err(exit::of(CaptureError::code))
+    capture::differing_pages(file, options()).map_err(exit::of)
 }
 
 pub fn move_to_extension(file: &Path, url: &str) -> Result<()> {
-    capture::move_to_extension(file, url, options()).map_err(exit::of(CaptureError::code))
+    capture::move_to_extension(file, url, options()).map_err(exit::of)
 }

@@ -11,6 +11,7 @@ use crate::{confirm, nodes, output, response, stream};
 use anyhow::Result;
 use highwater_api::databases::{Database, DatabasePage};
 use highwater_base::Incarnation;
+use highwater_client::code::Code;
 use highwater_client::{Nodes, Verb};
 use highwater_sqlite::capture::{DirectoryStream, Options, forget_access, key_flag, quoted};
 use percent_encoding::percent_decode_str;
@@ -33,9 +34,8 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
     let (url, count) = (&subject.url, subject.members.len());
     if !recursive {
         let command = format!("`highwater db delete --recursive {}{}`", quoted(url), key_flag(url));
-        let text =
-            format!("not_found: {url} is no database, but {count} database(s) are below it. {command} deletes them");
-        return Err(exit::with(Status::NotFound, text));
+        let text = format!("{url} is no database, but {count} database(s) are below it. {command} deletes them");
+        return Err(exit::coded(Code::NotFound, text));
     }
     if !yes {
         eprintln!(
@@ -96,7 +96,7 @@ fn database(url: &str, nodes: Option<Nodes>, yes: bool, page: &mut Page) -> Resu
             return Ok(());
         }
         let advice = if head.is_ok() { "; `highwater stream delete` deletes other streams" } else { "" };
-        return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}{advice}")));
+        return Err(exit::coded(Code::NotFound, format!("there is no database at {url}{advice}")));
     };
     // A database that is replaced while the question waits is not deleted.
     let incarnation = head?.incarnation;
@@ -127,7 +127,7 @@ fn from_bucket(url: &str, yes: bool, page: &mut Page) -> Result<()> {
     if head.as_ref().is_err_and(|error| exit::is(error, Status::NotFound)) {
         // This removes what an interrupted deletion left. No stream has that incarnation.
         drop(stream.delete(Some(Incarnation::MIN)));
-        return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}")));
+        return Err(exit::coded(Code::NotFound, format!("there is no database at {url}")));
     }
     let incarnation = head?.incarnation;
     if !yes {

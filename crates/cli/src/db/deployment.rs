@@ -1,13 +1,14 @@
 //! `highwater db deployment`: shows or changes the name that a capture needs to claim a URL.
 
 use super::{bucket, capture, list};
-use crate::exit::{self, Status};
+use crate::exit::{self};
 use crate::manage::text;
 use crate::output;
 use anyhow::Result;
 use highwater_client::Nodes;
+use highwater_client::code::Code;
 use highwater_protect::ownership::record_at;
-use highwater_sqlite::capture::{CaptureError, Options, WriterRecord};
+use highwater_sqlite::capture::{Options, WriterRecord};
 use serde_json::json;
 
 #[derive(Debug, clap::Args)]
@@ -30,17 +31,17 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     let Arguments { url, name, clear, json } = arguments;
     bucket::check(url)?;
     let stream = record_at(url, &Options { nodes: nodes.clone(), ..Options::default() }).map_err(capture::failure)?;
-    let mut record = stream.read().map_err(exit::of(CaptureError::code))?;
+    let mut record = stream.read().map_err(exit::of)?;
     // A name at a mistyped URL would guard nothing.
     if record == WriterRecord::default() {
         let below = list::below(url, nodes)?;
         if !below.is_database && below.databases.is_empty() {
-            return Err(exit::with(Status::NotFound, format!("not_found: nothing is protected at {url}")));
+            return Err(exit::coded(Code::NotFound, format!("nothing is protected at {url}")));
         }
     }
     if (name.is_some() || *clear) && record.deployment != *name {
         record.deployment.clone_from(name);
-        stream.write(&record).map_err(exit::of(CaptureError::code))?;
+        stream.write(&record).map_err(exit::of)?;
     }
     if *json {
         return output::json(&json!({ "url": url, "deployment": record.deployment, "host": record.host }));

@@ -9,6 +9,7 @@ use crate::response;
 use anyhow::Result;
 use highwater_api::databases::{Contents, Database, DatabasePage};
 use highwater_client::Nodes;
+use highwater_client::code::Code;
 use std::collections::BTreeMap;
 
 /// What the streams of a URL's members hold, by the members' names.
@@ -38,7 +39,7 @@ impl Described {
         match self.0.get(name) {
             Some(database @ Database { contents: Some(contents), .. }) => Ok((database, contents)),
             Some(database) => Err(exit::with(Status::Failed, format!("cannot read {url}: {}", text(&database.error)))),
-            None => Err(exit::with(Status::NotFound, format!("not_found: there is no database at {url}"))),
+            None => Err(exit::coded(Code::NotFound, format!("there is no database at {url}"))),
         }
     }
 }

@@ -1,9 +1,10 @@
 //! `highwater db dismiss`: ends the problem of a capture that has vanished, and changes no data.
 
 use super::list;
-use crate::exit::{self, Status};
+use crate::exit::{self};
 use anyhow::Result;
 use highwater_api::copies::{Exchange, Intent, REPORTS_MAX, Report, is_captured};
+use highwater_client::code::Code;
 use highwater_client::{Nodes, Verb};
 use serde_json::json;
 
@@ -15,7 +16,7 @@ pub fn run(url: &str, nodes: Option<Nodes>) -> Result<()> {
         database.path.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });
     if databases.is_empty() {
-        return Err(exit::with(Status::NotFound, format!("not_found: there is no database at or below {url}")));
+        return Err(exit::coded(Code::NotFound, format!("there is no database at or below {url}")));
     }
     let mut reports = Vec::new();
     for database in databases {

@@ -11,6 +11,7 @@ use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
+use highwater_client::code::Code;
 use highwater_protect::names::stream_url;
 use std::path::Path;
 
@@ -100,7 +101,7 @@ pub(super) fn verify(operand: &Operand, url: Option<&str>, nodes: Option<&Nodes>
             Some(url) if subject.is_directory => stream_url(url, &member.name),
             Some(url) => url.to_owned(),
             None if member.url.is_empty() => {
-                return Err(exit::with(Status::NotFound, format!("not_bound: {} has no stream", file.display())));
+                return Err(exit::coded(Code::NotBound, format!("{} has no stream", file.display())));
             }
             None => member.url.clone(),
         };

@@ -9,11 +9,12 @@ use super::{bypass, capture, captured, push, repair};
 use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::{Result, bail};
+use highwater_client::code::{Class, Code, Coded as _};
 use highwater_client::{Nodes, Options};
 use highwater_protect::supervisor::{STOP_GRACE, Supervisor};
 use highwater_sqlite::bind::Bound;
 use highwater_sqlite::capture::Options as CaptureOptions;
-use highwater_sqlite::engine::{Engine, Layout, OpenError, OpenOptions, Role, inspect};
+use highwater_sqlite::engine::{Engine, Layout, OpenOptions, Role, inspect};
 use highwater_sqlite::handover::{self, PrepareOptions, Prepared};
 use highwater_sqlite::host::ADOPTING_VARIABLE;
 use highwater_sqlite::push::Pushed;
@@ -165,7 +166,7 @@ fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptio
         Prepared::Unchecked(why) if arguments.adopt => {
             let text = format!("{name} may be behind its stream, so the command was not run: {why}");
             // Waiting does not help against a rejected key, for example.
-            let is_temporary = check_error.is_some_and(|error| matches!(error.code(), "unreachable" | "unavailable"));
+            let is_temporary = check_error.is_some_and(|error| error.class() == Class::Outage);
             return Err(exit::with(if is_temporary { Status::Later } else { Status::Failed }, text));
         }
         Prepared::Unchecked(why) => eprintln!("highwater: starting with {name}, which may be behind its stream: {why}"),
@@ -185,7 +186,7 @@ fn prepare(arguments: &Arguments, file: &Path, client: &dyn Fn() -> ConnectOptio
     let options = OpenOptions { sync_close_ms: 0, ..OpenOptions::default() };
     let opened =
         if arguments.adopt { Engine::open(disk(), file, options) } else { Engine::attach(disk(), file, options) };
-    let engine = opened.map_err(exit::of(OpenError::code))?;
+    let engine = opened.map_err(exit::of)?;
     let is_replica = engine.role() == Role::Replica;
     engine.close();
     if is_replica && arguments.adopt {
@@ -216,7 +217,7 @@ fn prepare_file(
             // A replica may start just before the first writer.
             Err(StreamError::NotFound { .. }) => arguments.role == Some(Role::Replica),
             // The winner has become the stream's writer, but has not sent the database yet.
-            Err(error) => matches!(error.code(), "empty" | "recreated"),
+            Err(error) => matches!(error.kind(), Code::Empty | Code::Recreated),
             Ok(_) => false,
         };
         if !lost_race && matches!(prepared, Ok((Prepared::Bound(Bound::Created), _))) {
@@ -224,7 +225,7 @@ fn prepare_file(
             drop(handover::become_standby(&*disk(), file));
         }
         if !lost_race || Instant::now() >= deadline {
-            return prepared.map_err(exit::of(StreamError::code));
+            return prepared.map_err(exit::of);
         }
         std::thread::sleep(RACE_PAUSE);
     }

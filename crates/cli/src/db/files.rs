@@ -9,6 +9,7 @@ use crate::output;
 use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
+use highwater_client::code::Code;
 use highwater_protect::files::{Report, Stored};
 use highwater_sqlite::capture::Options;
 use serde_json::json;
@@ -22,7 +23,7 @@ pub(crate) fn options(nodes: Option<&Nodes>) -> Options {
 
 pub(super) fn open(url: &str, nodes: Option<&Nodes>) -> Result<Stored> {
     let stored = Stored::open(url, &options(nodes)).map_err(failure)?;
-    stored.ok_or_else(|| exit::with(Status::NotFound, format!("not_found: there are no files at {url}")))
+    stored.ok_or_else(|| exit::coded(Code::NotFound, format!("there are no files at {url}")))
 }
 
 fn time(time_ms: u64) -> String {

@@ -7,7 +7,7 @@ use crate::exit::{self, Status};
 use crate::output::Progress;
 use anyhow::Result;
 use highwater_sqlite::follow::{Event, follow_with};
-use highwater_sqlite::replicator::{ConnectOptions, StreamError};
+use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
 use std::path::Path;
 
@@ -44,5 +44,5 @@ pub fn run(url: &str, file: &Path, client: ConnectOptions, json: bool) -> Result
         }
     };
     let Err(error) = follow_with(&disk(), url, file, client, &mut report, &mut kept);
-    Err(exit::of(StreamError::code)(error))
+    Err(exit::of(error))
 }

@@ -8,9 +8,10 @@ use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
 use highwater_base::Millis;
+use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::batch::{Commit, Until};
 use highwater_sqlite::engine::{Engine, OpenError};
-use highwater_sqlite::replicator::{ConnectOptions, StreamError};
+use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::{push, restore, settings, snapshot};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
@@ -41,7 +42,7 @@ pub(super) fn list(
     let (mut progress, until) =
         (Progress::new("reading"), until.map_or(Until::END, |time| Until { time, ..Until::END }));
     let history = restore::history(url, client, until, limit, &mut |at| progress.set(at.bytes, at.bytes_total))
-        .map_err(exit::of(StreamError::code))
+        .map_err(exit::of)
         .map_err(|error| explain_file(error, url))?;
     drop(progress);
     // `history.last.time` is the highest commit time so far, which is an earlier commit's if a clock was ahead.
@@ -82,7 +83,7 @@ pub(super) fn set_retention(file: &Path, Window(window): Window, client: Connect
         Ok(true) => {}
         Ok(false) => eprintln!("this file is a standby; the stream gets the window when the file is first written"),
         Err(error) => {
-            let status = if error.code() == "synced_timeout" { Status::Later } else { Status::Failed };
+            let status = if error.kind() == Code::SyncedTimeout { Status::Later } else { Status::Failed };
             let text = format!("the window is saved in the file, but the stream does not have it yet: {error}");
             return Err(exit::with(status, text));
         }
@@ -92,7 +93,7 @@ pub(super) fn set_retention(file: &Path, Window(window): Window, client: Connect
 
 pub(super) fn retention(file: &Path, window: Option<Window>, client: ConnectOptions, page: &mut Page) -> Result<()> {
     if !Engine::is_bound(&*disk(), file)? {
-        return Err(exit::of(OpenError::code)(OpenError::NotBound { path: file.display().to_string() }));
+        return Err(exit::of(OpenError::NotBound { path: file.display().to_string() }));
     }
     if let Some(window) = window {
         set_retention(file, window, client)?;
@@ -108,7 +109,7 @@ pub(super) fn retention(file: &Path, window: Option<Window>, client: ConnectOpti
 pub(super) fn snapshot(file: &Path, client: ConnectOptions, page: &mut Page) -> Result<()> {
     let mut progress = Progress::new("building the snapshot");
     let state = snapshot::snapshot(&disk(), file, client, &mut |at| progress.set(at.bytes, at.bytes_total))
-        .map_err(exit::of(StreamError::code))?;
+        .map_err(exit::of)?;
     drop(progress);
     if page.is_json {
         return page.set(&state);

@@ -9,6 +9,7 @@ use crate::{nodes, output, response, values};
 use anyhow::{Result, ensure};
 use highwater_api::databases::{Database, DatabasePage, Point};
 use highwater_client::Nodes;
+use highwater_client::code::Code;
 use highwater_sqlite::capture::{DirectoryStream, Options};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
@@ -57,7 +58,7 @@ impl Below {
 /// Adds `advice` if a missing stream is the URL of a protected directory, which has no stream although nothing is lost.
 pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<Nodes>, advice: &str) -> anyhow::Error {
     if exit::is(&error, Status::Failed) && is_catalog(url, nodes.as_ref()).unwrap_or(false) {
-        return exit::with(Status::NotFound, format!("not_found: {url} is a directory with its files. {advice}"));
+        return exit::coded(Code::NotFound, format!("{url} is a directory with its files. {advice}"));
     }
     let has_databases = || below(url, nodes).is_ok_and(|it| !it.is_database && !it.databases.is_empty());
     if exit::is(&error, Status::NotFound) && has_databases() {

@@ -40,6 +40,7 @@ mod verify;
 use anyhow::Result;
 use arguments::DbCommand;
 use highwater_client::Nodes;
+use highwater_client::code::Code;
 use highwater_protect::names;
 use highwater_sqlite::branch::{BranchOptions, BranchPoint};
 use highwater_sqlite::restore::RestoreMode;
@@ -82,8 +83,8 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                     }
                     Err(error) if file.is_dir() || only.is_some() => return Err(error),
                     Ok(_) if only.is_some() => {
-                        let text = format!("not_found: --only needs a protected directory, and there is none at {url}");
-                        return Err(crate::exit::with(crate::exit::Status::NotFound, text));
+                        let text = format!("--only needs a protected directory, and there is none at {url}");
+                        return Err(crate::exit::coded(Code::NotFound, text));
                     }
                     // One database may be restored to a name that ends with a slash.
                     _ => {}

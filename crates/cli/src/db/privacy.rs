@@ -3,7 +3,7 @@
 use crate::exit;
 use anyhow::Result;
 use highwater_client::Nodes;
-use highwater_sqlite::capture::{CaptureError, Options, Original};
+use highwater_sqlite::capture::{Options, Original};
 use rustix::fs::{Mode, RawMode};
 use rustix::process::umask;
 use std::path::Path;
@@ -25,7 +25,7 @@ impl Privacy {
             return Ok(Self::like(Original::default(), file));
         }
         let options = Options { nodes, timeout: TIMEOUT, ..Options::default() };
-        let original = Original::fetch(url, &options).map_err(exit::of(CaptureError::code))?;
+        let original = Original::fetch(url, &options).map_err(exit::of)?;
         Ok(Self::like(original, file))
     }
 

@@ -5,7 +5,6 @@ use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
 use highwater_sqlite::promote::Promoted;
-use highwater_sqlite::repair::RepairError;
 use serde_json::{Value, json};
 use std::path::Path;
 use std::thread;
@@ -55,8 +54,7 @@ fn promote(file: &Path, json: bool) -> Result<Value> {
             format!("{name} is captured, and becomes the writer when `db exec` starts"),
         ));
     }
-    let Promoted { changed, epoch, commit, .. } =
-        highwater_sqlite::promote::promote(file).map_err(exit::of(RepairError::code))?;
+    let Promoted { changed, epoch, commit, .. } = highwater_sqlite::promote::promote(file).map_err(exit::of)?;
     if !json {
         println!("{name} is {} the writer, at commit {commit}", if changed { "now" } else { "already" });
     }

@@ -7,7 +7,7 @@ use anyhow::Result;
 use highwater_client::Nodes;
 use highwater_protect::supervisor::Supervisor;
 use highwater_protect::{FilesConfig, Target};
-use highwater_sqlite::capture::{CaptureError, DirectoryStream, Options, key_flag, quoted};
+use highwater_sqlite::capture::{DirectoryStream, Options, key_flag, quoted};
 use highwater_sqlite::engine::Layout;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -83,7 +83,7 @@ fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
     if Layout::of(&super::captured::bound(path)).meta.exists() {
         return Ok(false);
     }
-    match DirectoryStream::exists(url, options).map_err(exit::of(CaptureError::code)) {
+    match DirectoryStream::exists(url, options).map_err(exit::of) {
         Err(error) if exit::is(&error, Status::Later) => Err(error),
         // The key may be limited to one stream. The start reports any other mistake.
         Ok(false) | Err(_) => Ok(false),

@@ -81,9 +81,9 @@ fn send_commits(
         }
         Err(error) if is_reset(&error) => match highwater_sqlite::capture::explain_stop(file) {
             Some(text) => Err(exit::with(Status::Failed, format!("{}: {text}", error.code()))),
-            None => Err(exit::of(PushError::code)(error)),
+            None => Err(exit::of(error)),
         },
-        result => result.map_err(exit::of(PushError::code)),
+        result => result.map_err(exit::of),
     }
 }
 

@@ -14,8 +14,6 @@ use crate::scratch;
 use anyhow::Result;
 use highwater_client::{Nodes, Options};
 use highwater_protect::ownership::record_at;
-use highwater_sqlite::repair::RepairError;
-use highwater_sqlite::replicator::StreamError;
 use highwater_sqlite::restore::{RestoreMode, RestoreProgress, Restored, restore_as};
 use highwater_sqlite::{capture, rollback};
 use serde_json::json;
@@ -35,15 +33,14 @@ impl Download {
         let file = folder.path().join("copy.db");
         let mut progress = Progress::new("reading");
         let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-        let restored = restore_as(&disk(), url, &file, mode, connect_options(nodes), &mut report)
-            .map_err(exit::of(StreamError::code))?;
+        let restored = restore_as(&disk(), url, &file, mode, connect_options(nodes), &mut report).map_err(exit::of)?;
         Ok(Self { file, restored, _folder: folder })
     }
 
     /// Fences the stream's writer.
     fn as_writer(url: &str, scratch: &Path, nodes: Option<&Nodes>) -> Result<Self> {
         let copy = Self::new(url, RestoreMode::Bound, scratch, nodes)?;
-        rollback::fence(disk(), &copy.file, Options::from_environment).map_err(exit::of(RepairError::code))?;
+        rollback::fence(disk(), &copy.file, Options::from_environment).map_err(exit::of)?;
         Ok(copy)
     }
 }

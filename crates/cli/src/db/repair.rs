@@ -9,7 +9,7 @@ use super::{captured, push};
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;
-use highwater_sqlite::repair::{self, RepairError};
+use highwater_sqlite::repair::{self};
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
 use std::path::Path;
@@ -22,7 +22,7 @@ fn progress(what: &'static str, file: &Path) -> impl FnMut(u64, u64) {
 
 /// Logs another program's changes as a commit, and returns its number. `None` if there were no changes.
 pub fn log_changes(file: &Path, force: bool) -> Result<Option<u64>> {
-    repair::adopt(&disk(), file, force, &mut progress("logging", file)).map_err(exit::of(RepairError::code))
+    repair::adopt(&disk(), file, force, &mut progress("logging", file)).map_err(exit::of)
 }
 
 pub fn adopt(file: &Path, force: bool, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
@@ -72,7 +72,7 @@ fn log_rejoin(file: &Path, server: Option<&str>, client: &ConnectOptions) -> Res
         options,
         &mut progress("logging", file),
     );
-    match rejoined.map_err(exit::of(RepairError::code))? {
+    match rejoined.map_err(exit::of)? {
         Some(commit) => eprintln!(
             "{} rejoined as commit {commit}; the application can start while it is sent. Unless the server was restored from \
              its newest off-site point, jobs that were sent since the backup can be missing: compare them with your tables",
@@ -93,7 +93,7 @@ fn log_rejoin(file: &Path, server: Option<&str>, client: &ConnectOptions) -> Res
 pub fn export_lost(file: &Path, from: Option<&Path>, target: &Path, json: bool) -> Result<()> {
     let lost =
         repair::export_lost_file(&disk(), &captured::bound(file), from, target, &mut progress("exporting", file))
-            .map_err(exit::of(RepairError::code))?;
+            .map_err(exit::of)?;
     let (acknowledged, count, reason) =
         (lost.acknowledged_lsn, lost.lsn - lost.acknowledged_lsn, lost.reason.code.as_str());
     if json {
@@ -113,7 +113,7 @@ pub fn export_lost(file: &Path, from: Option<&Path>, target: &Path, json: bool) 
 }
 
 pub fn set_url(file: &Path, url: &str, client: ConnectOptions, json: bool) -> Result<()> {
-    repair::set_url(&disk(), &captured::bound(file), url, client).map_err(exit::of(RepairError::code))?;
+    repair::set_url(&disk(), &captured::bound(file), url, client).map_err(exit::of)?;
     if json {
         return output::json(&json!({ "path": file, "url": url }));
     }

@@ -10,10 +10,10 @@ use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
 use highwater_api::databases::Database;
 use highwater_base::Millis;
+use highwater_client::code::Code;
 use highwater_client::{Nodes, Options};
 use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
-use highwater_sqlite::replicator::StreamError;
 use highwater_sqlite::restore::{self, RestoreMode};
 use serde_json::json;
 use std::path::Path;
@@ -41,7 +41,7 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     let nodes = client.nodes.clone();
     let privacy = read_privacy_and_head(url, file, nodes.clone())?;
     let restored = restore::restore_recent(&disk(), url, file, mode, client, &mut report)
-        .map_err(|error| explain_directory(exit::of(StreamError::code)(error), url, nodes.clone(), RESTORE_ALL))?;
+        .map_err(|error| explain_directory(exit::of(error), url, nodes.clone(), RESTORE_ALL))?;
     drop(progress);
     if mode != RestoreMode::Bound {
         privacy.keep_journal_mode(file);
@@ -166,8 +166,8 @@ pub fn directory(
     let report = report.unwrap_or_default();
     match (failed, below.databases.len()) {
         _ if !only.as_os_str().is_empty() && databases.is_empty() && report.paths == 0 => {
-            let text = format!("not_found: {url} has no {}. If it was deleted, add --at", only.display());
-            Err(exit::with(Status::NotFound, text))
+            let text = format!("{url} has no {}. If it was deleted, add --at", only.display());
+            Err(exit::coded(Code::NotFound, text))
         }
         (0, _) if !report.problems.is_empty() || !report.pending.is_empty() => {
             let count = report.problems.len() + report.pending.len();

@@ -6,10 +6,11 @@ use crate::addresses::Operand;
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_client::Nodes;
+use highwater_client::code::Code;
 use highwater_protect::names::stream_url;
 use highwater_protect::ownership::owners_below;
 use highwater_sqlite::bind::bound_to;
-use highwater_sqlite::capture::{CaptureError, Options, holds_database};
+use highwater_sqlite::capture::{Options, holds_database};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -96,7 +97,7 @@ fn url_of(file: &Path) -> String {
 fn at_url(url: &str, options: &Options) -> Result<Option<Subject>> {
     bucket::check(url)?;
     // Before the listing, which a key for one stream may not read.
-    match holds_database(url, options).map_err(exit::of(CaptureError::code)) {
+    match holds_database(url, options).map_err(exit::of) {
         Ok(true) if list::is_catalog(url, options.nodes.as_ref())? => {}
         Ok(true) => return Ok(Some(Subject::database(None, url.to_owned()))),
         Err(error) if exit::is(&error, Status::Later) => return Err(error),
@@ -140,8 +141,8 @@ impl Subject {
             [first, ..] if self.url.is_empty() => format!("Its databases have several, such as {}", first.url),
             _ => format!("Its URL is {}", self.url),
         };
-        let text = format!("not_found: this command takes a URL, and {} is a path. {advice}", path.display());
-        Err(exit::with(Status::NotFound, text))
+        let text = format!("this command takes a URL, and {} is a path. {advice}", path.display());
+        Err(exit::coded(Code::NotFound, text))
     }
 
     /// Has the operator type the last part of the URL.

@@ -8,7 +8,7 @@ use crate::output::Progress;
 use anyhow::Result;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::RestoreProgress;
-use highwater_sqlite::verify::{self, VerifyError};
+use highwater_sqlite::verify::{self};
 use serde_json::json;
 use std::path::Path;
 
@@ -18,8 +18,7 @@ const LISTED_PAGES_MAX: usize = 20;
 pub(super) fn run(file: &Path, url: &str, client: ConnectOptions, page: &mut Page) -> Result<()> {
     let mut progress = Progress::new("comparing");
     let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let mut found = verify::verify_with(&disk(), &captured::bound(file), url, client, &mut report)
-        .map_err(exit::of(VerifyError::code))?;
+    let mut found = verify::verify_with(&disk(), &captured::bound(file), url, client, &mut report).map_err(exit::of)?;
     drop(progress);
     let uncaptured =
         if found.different == 0 && captured::is_captured(file) { captured::differing_pages(file)? } else { Vec::new() };

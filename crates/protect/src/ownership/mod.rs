@@ -12,6 +12,7 @@ use crate::config::{Catalog, Contact};
 use crate::error::{Error, Result};
 use highwater_base::Lock as _;
 use highwater_client::backend::Transport;
+use highwater_client::code::{Code, Coded as _};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
 use std::collections::BTreeSet;
@@ -22,9 +23,6 @@ use std::time::{Duration, Instant};
 const QUICK_PATIENCE: Duration = Duration::from_secs(2);
 /// A record that is older is read again before a claim, as after a long restore.
 const FRESH: Duration = Duration::from_millis(500);
-/// The codes of a request that is not permitted, and of a stream that has lost its root.
-const FORBIDDEN: &str = "forbidden";
-const DAMAGED: &str = "rejected";
 
 /// The stream of a URL's record.
 /// # Errors
@@ -165,7 +163,8 @@ impl Ownership {
             Some((record, at)) => self.admit_by(&mut state, record.clone(), *at),
             None => self.read(&mut state, &stream),
         };
-        if read.as_ref().is_err_and(|error| error.code() == DAMAGED) && self.has_responded() {
+        // A stream that has lost its root rejects every request.
+        if read.as_ref().is_err_and(|error| error.kind() == Code::Rejected) && self.has_responded() {
             log!("warning: the record of the writer of {} is unusable, and with it any deployment's name", self.url);
             catalog.abandon_remains(&format!("{}{}", self.url, WriterStream::SUFFIX));
             read = self.read(&mut state, &stream);
@@ -179,7 +178,7 @@ impl Ownership {
 
     /// A bucket's credentials cover the whole prefix, so a record that is refused there may well hold a mark.
     fn unless_unreadable(&self, error: Error) -> Result<()> {
-        let may_hide_mark = error.code() == FORBIDDEN && !Transport::of(&self.url).has_server;
+        let may_hide_mark = error.kind() == Code::Forbidden && !Transport::of(&self.url).has_server;
         self.unless_optional(error, may_hide_mark || self.deployment.is_some())
     }
 

@@ -15,6 +15,7 @@ use crate::remote::replicator::errors::cause_suffix;
 use crate::remote::replicator::report::Report as Trouble;
 use highwater_api::copies::{Intent, Report};
 use highwater_client::Options;
+use highwater_client::code::{Code, Coded as _};
 use std::path::Path;
 
 /// A file that owns its stream.
@@ -53,7 +54,7 @@ pub fn promote(path: &Path) -> Result<Promoted, RepairError> {
 fn promote_open(path: &Path) -> Result<Promoted, RepairError> {
     let busy = |failure: Failure| {
         let text = Some(failure.text).filter(|text| !text.is_empty());
-        RepairError::Refused("busy", text.unwrap_or_else(|| "a transaction holds the write lock".to_owned()))
+        RepairError::refused(Code::Busy, text.unwrap_or_else(|| "a transaction holds the write lock".to_owned()))
     };
     let registry = host::registry();
     let database = registry.open(path, &Settings { sync_close_ms: Some(0), ..Settings::default() }).map_err(busy)?;
@@ -61,7 +62,7 @@ fn promote_open(path: &Path) -> Result<Promoted, RepairError> {
     let result = run(&database.engine, &standby, || {
         if database.promote().map_err(busy)? == Applied::NoIndex {
             let text = "the application has not read the database yet; try again, or install libsqlite3";
-            let api = system_sqlite().ok_or_else(|| RepairError::Refused("busy", text.to_owned()))?;
+            let api = system_sqlite().ok_or_else(|| RepairError::refused(Code::Busy, text.to_owned()))?;
             Follower { api, vfs: VFS_NAME, registry: registry.clone(), database: database.clone() }
                 .with_connection(|_| ());
             database.promote().map_err(busy)?;
@@ -78,7 +79,10 @@ fn run(
     take_over: impl FnOnce() -> Result<(), RepairError>,
 ) -> Result<Promoted, RepairError> {
     if engine.role() == Role::Replica {
-        return Err(RepairError::Refused("replica", "a replica cannot write; start it with the role failover".into()));
+        return Err(RepairError::refused(
+            Code::Replica,
+            "a replica cannot write; start it with the role failover".into(),
+        ));
     }
     // An owner may not have heard yet that it was replaced.
     let mut is_owner = !engine.is_standby() && standby.confirm_ownership();
@@ -89,12 +93,12 @@ fn run(
         is_owner = engine.shared.get(Word::Takeovers) > before || !engine.is_standby();
     }
     if let Some(reason) = engine.stop_reason() {
-        return Err(RepairError::Refused(reason.code.as_str(), reason.text));
+        return Err(RepairError::refused(reason.code.kind(), reason.text));
     }
     if !is_owner {
         let trouble = cause_suffix(&Trouble::load(&engine.shared).trouble());
-        return Err(RepairError::Refused(
-            "unavailable",
+        return Err(RepairError::refused(
+            Code::Unavailable,
             format!(
                 "cannot make this file the writer{trouble}. If the current writer is still sending or keeps a \
                  transaction open, try again or stop it; see `highwater db status`"

@@ -21,6 +21,7 @@ use crate::remote::replicator::nodes::remember;
 use crate::remote::restore::History;
 use crate::remote::restore::source::Source;
 use highwater_base::{Digest, Incarnation, Offset, wire};
+use highwater_client::code::{Code, Coded as _};
 use highwater_disk::{Disk, File, OpenMode, replace_file};
 use std::io;
 use std::path::Path;
@@ -52,7 +53,7 @@ pub fn rejoin(
     let _attach_lock = lock_attach(&**disk, &layout)?;
     if Role::read(&**disk, &layout)? == Role::Replica {
         let text = "a replica cannot write. If it is the newest copy, first run `highwater db exec --role failover URL FILE -- true`";
-        return Err(RepairError::Refused("replica", text.to_owned()));
+        return Err(RepairError::refused(Code::Replica, text.to_owned()));
     }
     // Recovery writes every logged commit into the file.
     match Engine::open(disk.clone(), path, OpenOptions { timer: false, sync_close_ms: 0, ..OpenOptions::default() }) {
@@ -73,7 +74,7 @@ pub fn rejoin(
         if found.head.next < meta.stream_end {
             let text = "the server has an older copy of the stream, but was not marked as restored; nothing was changed. \
                         Stop it, run `highwater mark-restored` on its data directory, start it, and rejoin again";
-            return Err(RepairError::Refused("server_lost_data", text.to_owned()));
+            return Err(RepairError::refused(Code::ServerLostData, text.to_owned()));
         }
         return Ok(None);
     }
@@ -93,7 +94,7 @@ pub fn rejoin(
         let mut reader = StreamReader::resume(start, Until::END);
         source.replay(&mut reader, &mut History::default(), &mut |_, _| {})?;
         if source.snapshot.head.next != found.head.next {
-            return Err(refused("fenced", "another machine is writing to the restored stream"));
+            return Err(refused(Code::Fenced, "another machine is writing to the restored stream"));
         }
         last_lsn = reader.lsn();
         if source.snapshot.forked_from.is_some() {
@@ -150,9 +151,9 @@ fn moved_url(url: &str, server: &str) -> String {
     format!("{}{STREAM_ROOT}{path}", server.trim_end_matches('/'))
 }
 
-fn refused(code: &'static str, why: &str) -> RepairError {
+fn refused(code: Code, why: &str) -> RepairError {
     let advice = "Restore the database to another path, or bind a copy of this file to a new stream";
-    RepairError::Refused(code, format!("{why}; nothing was changed. {advice}"))
+    RepairError::refused(code, format!("{why}; nothing was changed. {advice}"))
 }
 
 /// Creates the stream if it is newer than the backup.
@@ -165,7 +166,7 @@ fn find_stream(remote: &Remote, meta: &Meta) -> Result<StreamInfo, RepairError> 
         }
     }
     let text = format!("the server at {} was not restored from this database's cluster", remote.url());
-    Err(RepairError::Refused("wrong_cluster", text))
+    Err(RepairError::refused(Code::WrongCluster, text))
 }
 
 /// Checks that the file has every commit of the stream.
@@ -182,17 +183,20 @@ fn check_file_is_newer(
             || earlier.iter().any(|(own, until)| *own == previous.get() && end <= until)
     };
     let Some((previous, restored_end)) = head.previous.filter(is_known) else {
-        return Err(refused("recreated", "the stream is not an earlier state of this database's"));
+        return Err(refused(Code::Recreated, "the stream is not an earlier state of this database's"));
     };
     if head.next > restored_end {
-        return Err(refused("fenced", "another machine has written to the stream since the restore"));
+        return Err(refused(Code::Fenced, "another machine has written to the stream since the restore"));
     }
     let was_fenced = meta.stop.as_ref().is_some_and(|stop| stop.code != StopCode::History);
     let mut current = meta.clone();
     current.binding.incarnation = head.incarnation;
     let is_ahead = previous == meta.binding.incarnation && head.next > meta.stream_end;
     if was_fenced || (is_ahead && has_other_writer(remote, &current, recovery)?) {
-        return Err(refused("fenced", "another machine had taken the database over, and this file lacks its commits"));
+        return Err(refused(
+            Code::Fenced,
+            "another machine had taken the database over, and this file lacks its commits",
+        ));
     }
     Ok(())
 }
@@ -221,7 +225,7 @@ fn begin_log(
     };
     let checksum = shape.encode(file, (lsn, Some(wall())), &mut write, progress)?;
     if checksum != old.checkpoint.checksum {
-        return Err(refused("foreign_write", "the file's checksum differs from its log's"));
+        return Err(refused(Code::ForeignWrite, "the file's checksum differs from its log's"));
     }
     segment.sync_data()?;
     disk.sync_directory(&layout.log)?;

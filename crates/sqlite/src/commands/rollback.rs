@@ -19,6 +19,7 @@ use crate::remote::replicator::report::Report as Trouble;
 use crate::remote::replicator::{ConnectOptions, Replication, SyncedError};
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
 use highwater_api::copies::{Intent, Report, Role};
+use highwater_client::code::{Code, Coded as _};
 use highwater_client::{Nodes, Options};
 use highwater_disk::{Disk, OpenMode};
 use std::io;
@@ -104,7 +105,7 @@ impl Rollback {
         if !is_current && is_resized(&*disk, &earlier, &current)? {
             let text = "that state has another page size than its stream. Restore it to a file, and copy that over the \
                         closed database while `protect` runs";
-            return Err(RepairError::Refused("page_size", text.to_owned()));
+            return Err(RepairError::refused(Code::PageSize, text.to_owned()));
         }
         let has_outbox = file_may_have_outbox(&*disk, &earlier)? || file_may_have_outbox(&*disk, &current)?;
         let retention_ms = settings::retention_ms(&*disk, &current);
@@ -224,30 +225,33 @@ impl Rollback {
             Ok(()) => return Ok(copies::report(engine, &identity)),
             Err(NotAcquired::Forbidden) => {
                 let text = "the key needs the scope append, and nothing was rolled back";
-                return Err(RepairError::Refused("forbidden", text.to_owned()));
+                return Err(RepairError::refused(Code::Forbidden, text.to_owned()));
             }
             Err(NotAcquired::Unavailable) => {}
         }
         if let Some(reason) = engine.stop_reason() {
             let text = "the stream changed while it was read, and nothing was rolled back; run the command again";
-            return Err(RepairError::Refused(reason.code.as_str(), text.to_owned()));
+            return Err(RepairError::refused(reason.code.kind(), text.to_owned()));
         }
         if let Some(cause) = Trouble::load(&engine.shared).rejection() {
-            return Err(RepairError::Refused("unavailable", format!("nothing was rolled back, because of {cause}")));
+            return Err(RepairError::refused(
+                Code::Unavailable,
+                format!("nothing was rolled back, because of {cause}"),
+            ));
         }
         let text = "cannot take the database over from its writer, and nothing was rolled back. Check that the server \
                     responds, or stop the application first";
-        Err(RepairError::Refused("unavailable", text.to_owned()))
+        Err(RepairError::refused(Code::Unavailable, text.to_owned()))
     }
 
     /// Unlike a push, it gives up when it is blocked, because the scratch copy cannot be pushed later.
     fn send(&self, engine: &Arc<Engine>, commit: u64, progress: RollbackProgress<'_>) -> Result<(), RepairError> {
         const UNCONFIRMED: &str = "The rollback is not confirmed; see `highwater db history`, or run the command again";
-        let unconfirmed = |code: &'static str, why: &str| RepairError::Refused(code, format!("{why}. {UNCONFIRMED}"));
+        let unconfirmed = |code: Code, why: &str| RepairError::refused(code, format!("{why}. {UNCONFIRMED}"));
         let start = engine.progress();
         let options = ConnectOptions { client: (self.client)(), nodes: self.nodes.clone() };
         let replication = Replication::start_with(engine.clone(), options)?;
-        let point = replication.sync_point().map_err(|error| unconfirmed(error.code(), &error.to_string()))?;
+        let point = replication.sync_point().map_err(|error| unconfirmed(error.kind(), &error.to_string()))?;
         let mut acknowledged = start.acknowledged;
         let mut progressed_at = Instant::now();
         loop {
@@ -258,17 +262,17 @@ impl Rollback {
                 // Another machine may take over right after the commit.
                 Err(_) if state.acknowledged_lsn >= commit => return Ok(()),
                 Err(SyncedError::Timeout { .. }) => {}
-                Err(error) => return Err(unconfirmed(error.code(), "another writer changed the stream meanwhile")),
+                Err(error) => return Err(unconfirmed(error.kind(), "another writer changed the stream meanwhile")),
             }
             if let Some((condition, _)) = state.condition.filter(|(condition, _)| *condition != Condition::Retrying) {
-                return Err(unconfirmed(condition.as_str(), &state.last_error));
+                return Err(unconfirmed(condition.kind(), &state.last_error));
             }
             if state.acknowledged > acknowledged {
                 acknowledged = state.acknowledged;
                 progressed_at = Instant::now();
             } else if progressed_at.elapsed() > STALL_TIMEOUT {
                 let why = format!("no progress for {} s ({})", STALL_TIMEOUT.as_secs(), state.last_error);
-                return Err(unconfirmed("unavailable", &why));
+                return Err(unconfirmed(Code::Unavailable, &why));
             }
             progress("sending", acknowledged.since(start.acknowledged), start.confirmed_end.since(start.acknowledged));
         }
@@ -290,7 +294,7 @@ pub fn fence(disk: Arc<dyn Disk>, path: &Path, client: fn() -> Options) -> Resul
     let result = claimed.map(|()| engine.last_lsn()).map_err(|_| {
         let cause = Trouble::load(&engine.shared).rejection().map(|cause| format!(", because of {cause}"));
         let text = format!("cannot take {} over from its writer{}", engine.binding().url, cause.unwrap_or_default());
-        RepairError::Refused("unavailable", text)
+        RepairError::refused(Code::Unavailable, text)
     });
     engine.close();
     result

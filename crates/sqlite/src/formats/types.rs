@@ -1,6 +1,7 @@
 //! The types of the engine's interface.
 
 use highwater_base::{Digest, Incarnation, Offset};
+use highwater_client::code::{Code, Coded};
 use std::fmt;
 use std::io;
 use std::sync::Arc;
@@ -113,18 +114,15 @@ impl StopCode {
         Self::Closed,
     ];
 
+    /// The stop that has this code, if any does.
+    pub(crate) fn of(code: Code) -> Option<Self> {
+        Self::ALL.into_iter().find(|stop| stop.kind() == code)
+    }
+
     /// The code's spelling.
     #[must_use]
     pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Fenced => "fenced",
-            Self::History => "history",
-            Self::Recreated => "recreated",
-            Self::Expired => "expired",
-            Self::ForeignWrite => "foreign_write",
-            Self::LogFailed => "log_failed",
-            Self::Closed => "closed",
-        }
+        self.kind().name()
     }
 
     /// Whether this is a reset: the stream can no longer be continued from these files. A reset persists across
@@ -132,6 +130,20 @@ impl StopCode {
     #[must_use]
     pub fn is_reset(self) -> bool {
         !matches!(self, Self::LogFailed | Self::Closed)
+    }
+}
+
+impl Coded for StopCode {
+    fn kind(&self) -> Code {
+        match self {
+            Self::Fenced => Code::Fenced,
+            Self::History => Code::History,
+            Self::Recreated => Code::Recreated,
+            Self::Expired => Code::Expired,
+            Self::ForeignWrite => Code::ForeignWrite,
+            Self::LogFailed => Code::LogFailed,
+            Self::Closed => Code::Closed,
+        }
     }
 }
 
@@ -158,9 +170,15 @@ impl Refused {
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &'static str {
+        self.kind().name()
+    }
+}
+
+impl Coded for Refused {
+    fn kind(&self) -> Code {
         match self {
-            Self::BacklogFull { .. } => "backlog_full",
-            Self::Stopped(reason) => reason.code.as_str(),
+            Self::BacklogFull { .. } => Code::BacklogFull,
+            Self::Stopped(reason) => reason.code.kind(),
         }
     }
 }

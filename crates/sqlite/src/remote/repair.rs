@@ -19,6 +19,7 @@ use crate::remote::replicator::connect::Remote;
 use crate::remote::replicator::nodes::remember;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use changes::Changes;
+use highwater_client::code::{Code, Coded};
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::Path;
@@ -41,12 +42,25 @@ pub enum RepairError {
 }
 
 impl RepairError {
+    pub(crate) fn refused(code: Code, text: String) -> Self {
+        Self::Refused(code.name(), text)
+    }
+
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
             Self::Stream(error) => error.code(),
             Self::Refused(code, _) => code,
+        }
+    }
+}
+
+impl Coded for RepairError {
+    fn kind(&self) -> Code {
+        match self {
+            Self::Stream(error) => error.kind(),
+            Self::Refused(code, _) => Code::named(code),
         }
     }
 }
@@ -82,7 +96,7 @@ pub(crate) fn adopt_changes(
     let layout = bound(&**disk, path)?;
     // A change to capture's mirror is corruption, and must reach neither the stream nor the application's file.
     if let Some(text) = about_mirror(&layout.database.to_string_lossy(), "it is never adopted") {
-        return Err(RepairError::Refused("foreign_write", text));
+        return Err(RepairError::refused(Code::ForeignWrite, text));
     }
     let (_process, (file, _)) = (lock_process(&**disk, &layout)?, lock_database(&**disk, &layout)?);
     let ((mut meta_file, meta), recovery) = (open_meta(&**disk, &layout)?, Recovery { disk: &**disk, layout: &layout });
@@ -92,7 +106,10 @@ pub(crate) fn adopt_changes(
         return Err(OpenError::Reset { reason, url: meta.binding.url }.into());
     }
     if Role::read(&**disk, &layout)? == Role::Replica {
-        return Err(RepairError::Refused("replica", "a replica cannot adopt changes; make them on the writer".into()));
+        return Err(RepairError::refused(
+            Code::Replica,
+            "a replica cannot adopt changes; make them on the writer".into(),
+        ));
     }
     roll_back_journal(&**disk, &layout, &*file)?;
     let scanned = recovery.scan(&meta)?;
@@ -108,14 +125,14 @@ pub(crate) fn adopt_changes(
     let shape = FileGeometry::of(&*file, &layout)?;
     let last = scanned.index.last_lsn();
     if shape.page_size != meta.binding.page_size {
-        return Err(RepairError::Refused(
-            "page_size",
+        return Err(RepairError::refused(
+            Code::PageSize,
             "the page size changed; bind a copy of the file to a new stream".into(),
         ));
     }
     if last > meta.checkpoint.lsn && !force {
-        return Err(RepairError::Refused(
-            "commits_missing",
+        return Err(RepairError::refused(
+            Code::CommitsMissing,
             format!(
                 "the application did not close the database, so the file may lack commits {} to {last}. With --force it is \
              adopted anyway, and `highwater db restore --commit {last}` recovers them to another file",
@@ -223,7 +240,7 @@ pub fn export_lost_file(
                 Some(_) => "there is no such file in lost/; `highwater db status` lists them",
                 None => "no reset has stopped this database; `highwater db push` sends its pending commits",
             };
-            return Err(RepairError::Refused("not_found", text.into()));
+            return Err(RepairError::refused(Code::NotFound, text.into()));
         };
         if kept.is_delta() {
             let plain = kept.path.with_extension("export");
@@ -235,7 +252,7 @@ pub fn export_lost_file(
         } else {
             copy_database(disk, &Layout::of(&kept.path), output, progress)?;
         }
-        let code = StopCode::ALL.into_iter().find(|code| code.as_str() == kept.reason).unwrap_or(StopCode::Fenced);
+        let code = StopCode::of(kept.kind()).unwrap_or(StopCode::Fenced);
         let reason = StopReason::new(code, kept.to_string());
         return Ok(Lost { reason, url: meta.binding.url, acknowledged_lsn: kept.acknowledged, lsn: kept.commit });
     }
@@ -243,7 +260,7 @@ pub fn export_lost_file(
         Err(OpenError::Reset { reason, url }) => (reason, url),
         other => {
             return Err(
-                other.map_or_else(Into::into, |_| RepairError::Refused("busy", "the database was replaced".into()))
+                other.map_or_else(Into::into, |_| RepairError::refused(Code::Busy, "the database was replaced".into()))
             );
         }
     };
@@ -286,7 +303,7 @@ pub fn set_url(disk: &Arc<dyn Disk>, path: &Path, url: &str, client: ConnectOpti
             "{url} is another stream, or an older copy of this database's. If its server was restored from a backup, run \
              `highwater db rejoin FILE --server URL`; otherwise bind a copy of the file to a new stream instead"
         );
-        return Err(RepairError::Refused("other_stream", text));
+        return Err(RepairError::refused(Code::OtherStream, text));
     }
     let engine = Engine::attach_for_command(disk, path)?;
     let saved = engine.update_meta(true, |meta| meta.binding.url = stream.url);

@@ -2,6 +2,7 @@
 
 use crate::db::{bucket, captured, directory, list};
 use crate::exit::{self, Status};
+use highwater_client::code::{Code, Coded as _};
 use highwater_client::{Nodes, SetupError, UrlError};
 use highwater_protect::{Catalog, Config, Contact, Error, Listing};
 use highwater_sqlite::capture::{Options, WriterStream};
@@ -33,7 +34,7 @@ impl Stores {
             None => {
                 let options = Options { nodes: self.nodes.clone(), timeout: Duration::ZERO, ..Options::default() };
                 match WriterStream::new(url, &options, REFUSAL_PATIENCE).and_then(|stream| stream.read()) {
-                    Err(error) if error.code() == "unauthorized" => Err(error.to_string()),
+                    Err(error) if error.kind() == Code::Unauthorized => Err(error.to_string()),
                     _ => Ok(Contact::Untried),
                 }
             }

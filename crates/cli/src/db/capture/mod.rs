@@ -45,8 +45,8 @@ pub fn run(
 /// Gives an error its exit status.
 pub(super) fn failure(error: Error) -> anyhow::Error {
     match error {
-        Error::Usage(_) | Error::WrongDeployment(_) => exit::with(Status::Wrong, error.to_string()),
-        _ => exit::of(Error::code)(error),
+        Error::Usage(_) => exit::with(Status::Wrong, error.to_string()),
+        _ => exit::of(error),
     }
 }
 

@@ -13,9 +13,10 @@ use crate::exit::{self, Status};
 use crate::stream_requests::{fetch_head, into_result, open};
 use crate::{confirm, nodes, output, scratch};
 use anyhow::{Context as _, Result};
+use highwater_client::code::Code;
 use highwater_client::{Append, Key, Nodes, Options, Stream};
 use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID, Until};
-use highwater_sqlite::capture::{self, Capture, CaptureError, DirectoryStream};
+use highwater_sqlite::capture::{self, Capture, DirectoryStream};
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
 use highwater_sqlite::restore::{self, RestoreMode, RestoreProgress};
 use serde_json::json;
@@ -96,7 +97,7 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         // After an interrupted run, the application may be using the new URL already.
         let is_new = list::below(to, Some(nodes.clone()))?.databases.is_empty();
         for url in [Some(from), is_new.then_some(to)].into_iter().flatten() {
-            DirectoryStream::new(url, &options).and_then(|it| it.claim()).map_err(exit::of(CaptureError::code))?;
+            DirectoryStream::new(url, &options).and_then(|it| it.claim()).map_err(exit::of)?;
         }
         // First, so that the old machine sends no further commit that names a new file.
         for one in &catalogs {
@@ -132,7 +133,7 @@ fn plan<'a>(from: &str, to: &str, nodes: &'a Nodes) -> Result<Vec<Move<'a>>> {
         return Ok(vec![Move { from: from.to_owned(), to: to.to_owned(), nodes }]);
     }
     if below.databases.is_empty() && below.catalogs.is_empty() {
-        return Err(exit::with(Status::NotFound, format!("not_found: there is no database at {from}")));
+        return Err(exit::coded(Code::NotFound, format!("there is no database at {from}")));
     }
     let names = below.databases.iter();
     Ok(names.map(|name| Move { from: stream_url(from, name), to: stream_url(to, name), nodes }).collect())
@@ -179,7 +180,7 @@ impl Move<'_> {
         let mut progress = rollback::progress();
         let mut report = |at: RestoreProgress| progress("reading", at.bytes, at.bytes_total);
         restore::restore_as(&disk(), url, &directory.path().join(COPY), mode, self.client(), &mut report)
-            .map_err(exit::of(StreamError::code))?;
+            .map_err(exit::of)?;
         Ok(Restored(directory))
     }
 
@@ -187,7 +188,7 @@ impl Move<'_> {
         match restore::history(url, self.client(), Until::commit(1), 1, &mut |_| ()) {
             Ok(history) => Ok(history.oldest.is_some()),
             Err(StreamError::NotFound { .. } | StreamError::Empty { .. }) => Ok(false),
-            Err(error) => Err(exit::of(StreamError::code)(error)),
+            Err(error) => Err(exit::of(error)),
         }
     }
 
@@ -273,7 +274,7 @@ impl Move<'_> {
         setup.retention = Some(capture::Retention(list::retention_ms(&self.from, self.nodes)?));
         let started = Capture::start_if(&self.to, file, options.clone(), setup, &|| true);
         let sent = started.and_then(|capture| capture.expect("nothing withholds the claim").finish());
-        sent.and_then(|_| capture::copy_access(&self.from, &self.to, options)).map_err(exit::of(CaptureError::code))
+        sent.and_then(|_| capture::copy_access(&self.from, &self.to, options)).map_err(exit::of)
     }
 }
 

@@ -18,7 +18,6 @@ use highwater_client::{Nodes, Options};
 use highwater_disk::SystemClock;
 use highwater_sqlite::batch::Until;
 use highwater_sqlite::capture::{self, DirectoryStream, key_flag, quoted};
-use highwater_sqlite::repair::RepairError;
 use highwater_sqlite::restore::{self, RestoreMode};
 use highwater_sqlite::rollback::Rollback;
 use serde_json::{Value, json};
@@ -127,7 +126,7 @@ impl<'a> Plan<'a> {
             let (mode, client) = (RestoreMode::At(at), Options::from_environment);
             let rollback =
                 Rollback::prepare(disk(), &member.url, mode, folder.path(), client, nodes.cloned(), &mut progress)
-                    .map_err(exit::of(RepairError::code))
+                    .map_err(exit::of)
                     .with_context(|| format!("{} cannot go back to that time, so nothing was changed", member.name))?;
             let was_renamed = old_names_now.contains(&member.name);
             plan.steps.push(Step { member, rollback, was_renamed, _folder: folder });
@@ -202,7 +201,7 @@ impl<'a> Plan<'a> {
             DirectoryStream::new(&self.subject.url, &options)?.claim()?;
             self.steps.iter_mut().try_for_each(|step| step.rollback.fence())
         };
-        fence().map_err(exit::of(RepairError::code))
+        fence().map_err(exit::of)
     }
 
     /// A time after the program's commits and before the rollback's. `None` if this machine's clock is far behind.
@@ -253,7 +252,7 @@ impl Step<'_> {
         let (commit, previous, undone_job_effects) = if is_current {
             (last, last, Some(0))
         } else {
-            let done = self.rollback.apply(&mut progress()).map_err(exit::of(RepairError::code))?;
+            let done = self.rollback.apply(&mut progress()).map_err(exit::of)?;
             (done.commit, done.previous, done.undone_job_effects)
         };
         let changed = commit != previous;

@@ -13,7 +13,6 @@ use anyhow::{Context as _, Result};
 use highwater_base::Millis;
 use highwater_client::{Nodes, Options};
 use highwater_sqlite::capture::{key_flag, quoted};
-use highwater_sqlite::repair::RepairError;
 use highwater_sqlite::restore::RestoreMode;
 use highwater_sqlite::rollback::Rollback;
 use serde_json::json;
@@ -68,7 +67,7 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     let mode = mode.context("give --commit or --at")?;
     let rollback =
         Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes, &mut progress())
-            .map_err(exit::of(RepairError::code))?;
+            .map_err(exit::of)?;
     let Rollback { target, last, .. } = rollback;
     let print_json = |commit: u64, previous: u64, undone_job_effects: Option<u64>| {
         let changed = commit != previous;
@@ -88,7 +87,7 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
         let name = url.rsplit('/').next().unwrap_or(url);
         confirm::by_typing(&format!("Type {name} to roll it back:"), name, "nothing was changed")?;
     }
-    let done = rollback.apply(&mut progress()).map_err(exit::of(RepairError::code))?;
+    let done = rollback.apply(&mut progress()).map_err(exit::of)?;
     if arguments.json {
         return print_json(done.commit, done.previous, done.undone_job_effects);
     }

@@ -126,7 +126,7 @@ impl Rebuild<'_> {
             found = newest;
             replayed = self.replay(&found.temporary, RestoreMode::At(at)).0;
         }
-        let commit = replayed.map_err(exit::of(StreamError::code))?;
+        let commit = replayed.map_err(exit::of)?;
         if let Some(chosen) = found.source.point() {
             offsite::line_changes::report(&bucket, &bucket.points().map_err(offsite::failure)?, &chosen, &point.key);
         }
@@ -151,13 +151,13 @@ impl Rebuild<'_> {
                     return Err(exit::with(Status::Differs, format!("{text}. {advice}")));
                 }
                 lacking.push(format!("{text}; later commits are not restored"));
-                self.replay(&temporary, RestoreMode::Commit(intact)).0.map_err(exit::of(StreamError::code))?
+                self.replay(&temporary, RestoreMode::Commit(intact)).0.map_err(exit::of)?
             }
             (Err(StreamError::Damaged { .. }), None) => {
                 let text = format!("{name} is damaged in this backup, and has no intact commit. Choose another backup");
                 return Err(exit::with(Status::Differs, text));
             }
-            (replayed, _) => replayed.map_err(exit::of(StreamError::code))?,
+            (replayed, _) => replayed.map_err(exit::of)?,
         };
         Ok(Rebuilt { source, commit, contents: self.describe(&temporary), as_of: None, lacking })
     }
@@ -199,7 +199,7 @@ fn push(file: &Path, url: &str, original: Option<Contents>, arguments: &RestoreA
     }
     let client = ConnectOptions { client: Options::from_environment(), nodes: None };
     replicator::bind_with(&disk(), file, url, BindOptions::default(), client, &mut |_, _| {})
-        .map_err(exit::of(StreamError::code))
+        .map_err(exit::of)
         .with_context(|| format!("nothing was restored ({UNFINISHED})"))?;
     // The first commit records the window in the new stream.
     match original {

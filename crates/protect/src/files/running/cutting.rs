@@ -16,6 +16,7 @@ use crate::files::opening::Opening;
 use crate::files::store::writer::is_final;
 use crate::files::system::{now_ms, show_time};
 use highwater_base::Lock as _;
+use highwater_client::code::Code;
 use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Pacer, Retention, key_flag, quoted};
 use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
 use std::sync::Arc;
@@ -253,11 +254,11 @@ impl Cutting {
                 let count = pending.troubles.len();
                 let text =
                     format!("{count} path(s) cannot be stored, such as {name}: {why}. Correct that, or use --exclude");
-                Some(Condition::new("files_unreadable", text))
+                Some(Condition::coded(Code::FilesUnreadable, text))
             }
             (None, Some((name, _))) => {
                 let text = format!("{} file(s) are still uploading, such as {name}", pending.uploads().len());
-                Some(Condition::new("files_pending", text))
+                Some(Condition::coded(Code::FilesPending, text))
             }
             (None, None) => None,
         };

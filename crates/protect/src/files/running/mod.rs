@@ -13,6 +13,7 @@ use crate::files::barrier::Barrier;
 use crate::files::opening::Opening;
 use crate::tree::files::{Files as _, OsFiles};
 use highwater_base::Lock as _;
+use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::{Condition, FileGuard as _, Retention};
 use shared::Shared;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -110,7 +111,7 @@ impl Running {
             let cause = self.condition().map(|it| format!(" ({})", it.message)).unwrap_or_default();
             let text =
                 format!("{} has unsent files{cause}; the next start here sends them", barrier.disk.root.display());
-            Err(Error::Capture(Condition::new("synced_timeout", text)))
+            Err(Error::Capture(Condition::coded(Code::SyncedTimeout, text)))
         });
         self.shared.publish();
         barrier.is_lifted.store(result.is_ok(), SeqCst);
@@ -141,15 +142,15 @@ fn report(shared: &Shared, members: &dyn Members) {
             drop(folder.rebuild_if_replaced());
         }
         drop(folder);
-        let trouble = shared.publish().filter(|condition| condition.code != "files_pending");
+        let trouble = shared.publish().filter(|condition| condition.kind() != Code::FilesPending);
         match &trouble {
-            Some(trouble) if logged.as_ref() != Some(&trouble.code) => {
+            Some(trouble) if logged != Some(trouble.kind()) => {
                 log!("files are not protected: {}", trouble.message)
             }
             None if logged.is_some() => log!("files are being stored again"),
             _ => {}
         }
-        logged = trouble.map(|trouble| trouble.code);
+        logged = trouble.map(|trouble| trouble.kind());
         std::thread::sleep(STATUS_INTERVAL);
     }
 }

@@ -5,6 +5,7 @@ use crate::files::barrier::Barrier;
 use crate::files::local::folder::{Folder, Status};
 use crate::member::Database;
 use highwater_base::Lock as _;
+use highwater_client::code::Code;
 use highwater_client::snapshot::ChunkId;
 use highwater_sqlite::capture::{Condition, Options};
 use std::collections::HashSet;
@@ -82,21 +83,21 @@ impl Shared {
     /// Why the files are not all protected.
     pub fn condition(&self) -> Option<Condition> {
         if let Some(error) = &*self.barrier.activity.trouble.locked() {
-            return Some(Condition::with_message(error.code(), error));
+            return Some(Condition::of(error));
         }
         if self.is_damaged.load(std::sync::atomic::Ordering::SeqCst) || !self.lost_chunks.locked().is_empty() {
-            return Some(Condition::new(
-                "damaged",
+            return Some(Condition::coded(
+                Code::Damaged,
                 "stored files are lost, and are being replaced from this directory",
             ));
         }
         if self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms())) >= BEHIND_MS {
             let text = format!("changed files have waited {} s or more for their upload", BEHIND_MS / 1_000);
-            return Some(Condition::new("files_behind", text));
+            return Some(Condition::coded(Code::FilesBehind, text));
         }
         match &*self.summary.locked() {
             Some(summary) => summary.condition.clone(),
-            None => Some(Condition::new("files_pending", "the files that the start has found are not stored yet")),
+            None => Some(Condition::coded(Code::FilesPending, "the files that the start has found are not stored yet")),
         }
     }
 }

@@ -7,6 +7,7 @@ use crate::files::format::{Frame, Image, Manifest};
 use bytes::{Buf as _, Bytes};
 use highwater_base::codec::DecodeError;
 use highwater_base::{Digest, Incarnation, Offset};
+use highwater_client::code::{Code, Coded as _};
 use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{From as ReadFrom, Read};
 use highwater_sqlite::capture::{CatalogStream, Condition, Options};
@@ -16,9 +17,6 @@ use std::fmt::Display;
 const READ_BYTES: u64 = 4 << 20;
 /// A collection can delete the image that a reader has just chosen.
 const LOADS_MAX: usize = 3;
-const DAMAGED: &str = "damaged";
-const RETAINED: &str = "retained";
-pub(crate) const NOT_FOUND: &str = "not_found";
 
 /// One incarnation of a catalog's stream.
 #[derive(Clone)]
@@ -28,7 +26,7 @@ pub(crate) struct Store {
 }
 
 pub(crate) fn is_damage(error: &Error) -> bool {
-    matches!(error.code(), DAMAGED | RETAINED)
+    matches!(error.kind(), Code::Damaged | Code::Retained)
 }
 
 /// The catalog at a time.
@@ -65,7 +63,7 @@ impl Store {
     }
 
     pub fn damaged(&self, what: impl Display) -> Error {
-        Error::Capture(Condition::new(DAMAGED, format!("the files at {} cannot be read: {what}", self.url())))
+        Error::Capture(Condition::coded(Code::Damaged, format!("the files at {} cannot be read: {what}", self.url())))
     }
 
     fn undecodable(&self, error: DecodeError) -> Error {
@@ -83,7 +81,7 @@ impl Store {
     pub fn chunk(&self, id: ChunkId) -> Result<Bytes> {
         match self.remote.request(|| self.snapshots().chunk(id)) {
             Ok(Some(bytes)) if hash(&bytes) == id => Ok(bytes),
-            Err(error) if error.code() != NOT_FOUND => Err(error.into()),
+            Err(error) if error.kind() != Code::NotFound => Err(error.into()),
             _ => Err(self.damaged(format!("chunk {:032x} is missing or corrupt", u128::from_be_bytes(id)))),
         }
     }
@@ -105,7 +103,7 @@ impl Store {
     pub fn manifest(&self) -> Result<Manifest> {
         let bytes = match self.remote.request(|| self.snapshots().manifest()) {
             Ok(Some((_, bytes))) => bytes,
-            Err(error) if error.code() != NOT_FOUND => return Err(error.into()),
+            Err(error) if error.kind() != Code::NotFound => return Err(error.into()),
             _ => return Ok(Manifest::default()),
         };
         match Frame::decode(&bytes).map_err(|error| self.undecodable(error))? {
@@ -154,7 +152,7 @@ impl Store {
                     "{} no longer has the files of that time; `highwater db history` shows what it has",
                     self.url()
                 );
-                return Err(Error::Capture(Condition::new(RETAINED, text)));
+                return Err(Error::Capture(Condition::coded(Code::Retained, text)));
             }
             let mut replay = self.replay(if latest.time_ms <= time_ms { latest } else { oldest })?;
             let mut equal_until_ms = time_ms;

@@ -1,12 +1,13 @@
 //! Claims a catalog's stream, appends cuts, and stores chunks.
 
-use super::reader::{NOT_FOUND, Store};
+use super::reader::Store;
 use crate::error::{Error, Result};
 use crate::files::catalog::{Claim, Cut, WriterId};
 use crate::files::entry::Chunk;
 use crate::files::format::{Frame, Manifest, PART_BYTES, encode_cut};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Digest, Lock as _, Offset};
+use highwater_client::code::{Code, Coded as _};
 use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{Answer, Append, Key, Outcome, ProducerRejection, Rejection, Written};
 use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID};
@@ -67,7 +68,7 @@ pub(crate) struct Writer {
 
 /// Whether no retry can succeed.
 pub(crate) fn is_final(error: &Error) -> bool {
-    error.is_fenced() || matches!(error.code(), "recreated" | NOT_FOUND)
+    matches!(error.kind(), Code::Fenced | Code::Recreated | Code::NotFound)
 }
 
 impl Writer {

@@ -9,11 +9,11 @@ use crate::formats::batch::{Boundary, StreamReader, Until};
 use crate::local::bind::BindError;
 use crate::local::engine::Layout;
 use crate::remote::replicator::connect::Remote;
-use crate::remote::replicator::errors::ErrorKind;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::RestoreProgress;
 use crate::remote::restore::source::{Rebuilt, Source};
 use highwater_base::Incarnation;
+use highwater_client::code::{Class, Coded as _};
 use highwater_client::{From, Read};
 use highwater_disk::Disk;
 use replica::Replica;
@@ -149,5 +149,5 @@ impl Follower<'_> {
 }
 
 fn is_temporary(error: &StreamError) -> bool {
-    error.kind() == ErrorKind::Unavailable
+    error.class() == Class::Outage
 }

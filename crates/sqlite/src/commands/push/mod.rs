@@ -14,6 +14,7 @@ use crate::remote::replicator::connect::Remote;
 use crate::remote::replicator::machine::{Condition, Snapshot};
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::remote::replicator::{Replication, StreamError, SyncedError, setup};
+use highwater_client::code::{Code, Coded};
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -91,11 +92,20 @@ impl PushError {
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
-            Self::Open(error) => error.code(),
             Self::Stream(error) => error.code(),
-            Self::Synced(error) => error.code(),
-            Self::Lost { .. } => "server_lost_data",
-            Self::Replaced { .. } => "recreated",
+            _ => self.kind().name(),
+        }
+    }
+}
+
+impl Coded for PushError {
+    fn kind(&self) -> Code {
+        match self {
+            Self::Open(error) => error.kind(),
+            Self::Stream(error) => error.kind(),
+            Self::Synced(error) => error.kind(),
+            Self::Lost { .. } => Code::ServerLostData,
+            Self::Replaced { .. } => Code::Recreated,
         }
     }
 }
@@ -224,12 +234,12 @@ fn push_open(
 fn check_settings(engine: &Engine, replication: &Replication) -> Result<(), StreamError> {
     let Snapshot { condition, last_error, .. } = replication.snapshot();
     let mistake = match condition {
-        Some((Condition::Unauthorized, _)) => Some(("unauthorized", last_error)),
+        Some((Condition::Unauthorized, _)) => Some((Code::Unauthorized, last_error)),
         // The condition also covers a proxy's 404, which can pass.
-        Some((Condition::Forbidden, _)) if replication.last_status() == 403 => Some(("forbidden", last_error)),
+        Some((Condition::Forbidden, _)) if replication.was_forbidden() => Some((Code::Forbidden, last_error)),
         _ => setup::mistake(&replication.client),
     };
-    mistake.map_or(Ok(()), |(code, found)| Err(StreamError::Refused { code, url: engine.binding().url, found }))
+    mistake.map_or(Ok(()), |(code, found)| Err(StreamError::refused(code, engine.binding().url, found)))
 }
 
 /// Whether the stream has other bytes after what it acknowledged. Fails if acknowledged bytes are missing.

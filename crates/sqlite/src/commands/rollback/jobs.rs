@@ -6,6 +6,7 @@ use crate::remote::replicator::connect::Remote;
 use crate::sys::ffi::Api;
 use crate::sys::ffi::api::{OwnConnection, SqlError, background_uri};
 use highwater_client::Verb;
+use highwater_client::code::Code;
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 use std::ffi::CString;
 use std::ops::RangeInclusive;
@@ -18,8 +19,9 @@ pub(super) fn cancel(
     (earlier, undone): (&Path, &Path),
     commits: RangeInclusive<u64>,
 ) -> Result<(), RepairError> {
-    let failed =
-        |text| RepairError::Refused("io", format!("cannot cancel the undone jobs, so nothing was rolled back: {text}"));
+    let failed = |text| {
+        RepairError::refused(Code::Io, format!("cannot cancel the undone jobs, so nothing was rolled back: {text}"))
+    };
     let connection =
         api.open(&background_uri(earlier, c"highwater_rollback"), c"unix").map_err(|(_, text)| failed(text))?;
     edit(&connection, undone, &writers(remote).unwrap_or_default(), &commits).map_err(|error| failed(error.text))

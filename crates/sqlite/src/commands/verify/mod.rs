@@ -10,6 +10,7 @@ use crate::remote::replicator::connect::Remote;
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::remote::restore::RestoreProgress;
 use crate::remote::restore::source::{Rebuilt, Source};
+use highwater_client::code::{Code, Coded};
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::path::Path;
@@ -86,11 +87,20 @@ impl VerifyError {
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
-            Self::Open(error) => error.code(),
             Self::Stream(error) => error.code(),
-            Self::OtherStream { .. } => "other_stream",
-            Self::Lost { .. } => "server_lost_data",
-            Self::Io(_) => "io",
+            _ => self.kind().name(),
+        }
+    }
+}
+
+impl Coded for VerifyError {
+    fn kind(&self) -> Code {
+        match self {
+            Self::Open(error) => error.kind(),
+            Self::Stream(error) => error.kind(),
+            Self::OtherStream { .. } => Code::OtherStream,
+            Self::Lost { .. } => Code::ServerLostData,
+            Self::Io(_) => Code::Io,
         }
     }
 }

@@ -3,7 +3,6 @@
 //! The database's stream has no place for them that earlier releases can read. They go into a small stream beside it,
 //! and only if a restore would not arrive at them by itself (`docs/formats/capture.md`).
 
-use super::code::is_outage;
 use super::context::{CaptureError, Context, Options, Result};
 use super::lines::LineStream;
 use crate::formats::first_page::HEADER_BYTES;
@@ -12,6 +11,7 @@ use crate::formats::layout::CAPTURE_SUFFIX;
 use crate::formats::record::is_zero;
 use crate::local::bind::existing::read_shape;
 use crate::sys::guard::lock;
+use highwater_client::code::{Class, Coded as _};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use serde::{Deserialize, Serialize};
 use std::fs::{self, Metadata, Permissions};
@@ -262,7 +262,7 @@ pub fn restore_journal_mode(url: &str, copy: &Path, options: &Options) -> std::r
 /// What was recorded for the database at `url`. `None` also if the key may not read it.
 pub(super) fn fetch(url: &str, options: &Options) -> Result<Option<Record>> {
     match stream(url, options, PROGRESS_TIMEOUT)?.retrying_for(options.timeout).last() {
-        Err(error) if !is_outage(&error) => Ok(None),
+        Err(error) if error.class() != Class::Outage => Ok(None),
         found => found,
     }
 }
@@ -285,7 +285,7 @@ pub(super) fn record_before_upload(context: &Context, url: &str) -> Result<()> {
         return Ok(());
     };
     match record(&stream(url, &context.options, PROGRESS_TIMEOUT)?, &access) {
-        Err(error) if is_outage(&error) => Err(error),
+        Err(error) if error.class() == Class::Outage => Err(error),
         // The publisher reports other failures.
         _ => Ok(()),
     }
@@ -380,7 +380,7 @@ impl Publisher {
             return Some(file);
         }
         match stream(&self.url, &context.options, self.patience).and_then(|stream| record(&stream, &access)) {
-            Err(error) if is_outage(&error) => {
+            Err(error) if error.class() == Class::Outage => {
                 self.retry_at = Instant::now() + PUBLISH_INTERVAL;
                 self.patience = RETRY_TIMEOUT;
             }

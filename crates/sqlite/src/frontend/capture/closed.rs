@@ -3,7 +3,6 @@
 //! Their metadata shows every write, but no fault of the disk. So the source is still read once, beside the application
 //! and before any of its commits is logged. Each read of the mirror is verified anyway.
 
-use super::code::Code;
 use super::context::{Context, Result};
 use super::mirror::image::Image;
 use super::mirror::stage::mark_as_wal;
@@ -13,6 +12,7 @@ use super::source::{Changes, View};
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::lock_page;
 use crate::local::engine::Engine;
+use highwater_client::code::Code;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 

@@ -1,6 +1,5 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
-use super::code::Code;
 use super::decide::stray::Overwriting;
 use super::platform::OsFiles;
 use super::platform::os::Identity;
@@ -15,6 +14,7 @@ use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::sys::guard::lock;
 use crate::sys::permissions::DatabaseDisk;
 use highwater_client::Nodes;
+use highwater_client::code::{Code, Coded as _};
 use highwater_disk::{Disk, File, OpenMode};
 use std::fmt::Display;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};
@@ -195,7 +195,7 @@ impl Context {
 
     /// `text` continues a sentence that starts with the file's name.
     pub fn error(&self, code: Code, text: impl Display) -> CaptureError {
-        CaptureError::Refused(code.as_str(), format!("{} {text}", self.name()))
+        CaptureError::refused(code, format!("{} {text}", self.name()))
     }
 
     /// Adds the file's name to an error of the operating system, which has none.

@@ -1,7 +1,8 @@
 //! What a running capture tells monitoring.
 
-use super::context::CaptureError;
+use highwater_client::code::{Code, Coded};
 use std::collections::VecDeque;
+use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 /// Commits within this time share one entry, so that a long outage needs little memory.
@@ -11,27 +12,48 @@ const AGE_RESOLUTION: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Condition {
-    /// For decisions and metrics.
+    /// The name of its [code](Coded::kind).
     pub code: String,
-    /// For a person. It starts with the code.
+    /// The explanation for a person, which starts with the code.
     pub message: String,
+    kind: Code,
 }
 
 impl Condition {
     /// `text` follows the code in the message.
     #[must_use]
-    pub fn new(code: &str, text: impl std::fmt::Display) -> Self {
-        Self { code: code.to_owned(), message: format!("{code}: {text}") }
+    pub fn coded(code: Code, text: impl Display) -> Self {
+        Self::verbatim(code, format!("{code}: {text}"))
     }
 
     /// For a message that is complete.
     #[must_use]
-    pub fn with_message(code: &str, message: impl ToString) -> Self {
-        Self { code: code.to_owned(), message: message.to_string() }
+    pub fn verbatim(code: Code, message: String) -> Self {
+        Self { code: code.name().to_owned(), message, kind: code }
     }
 
-    pub(super) fn of(error: &CaptureError) -> Self {
-        Self::with_message(error.code(), error)
+    /// The condition that an error causes.
+    #[must_use]
+    pub fn of(error: &(impl Coded + Display)) -> Self {
+        Self::verbatim(error.kind(), error.to_string())
+    }
+
+    /// Like [`Self::coded`], with the code as text.
+    #[must_use]
+    pub fn new(code: &str, text: impl Display) -> Self {
+        Self::with_message(code, format!("{code}: {text}"))
+    }
+
+    /// Like [`Self::verbatim`], with the code as text.
+    #[must_use]
+    pub fn with_message(code: &str, message: impl ToString) -> Self {
+        Self { code: code.to_owned(), message: message.to_string(), kind: Code::named(code) }
+    }
+}
+
+impl Coded for Condition {
+    fn kind(&self) -> Code {
+        self.kind
     }
 }
 

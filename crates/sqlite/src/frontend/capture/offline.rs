@@ -4,7 +4,6 @@
 //! and keeps unsent commits.
 
 use super::advice;
-use super::code::Code;
 use super::context::{Context, Options, Result};
 use super::mirror::image::Image;
 use super::mirror::stage::Stage;
@@ -24,6 +23,7 @@ use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::local::engine::{Layout, OpenError, Role};
 use crate::remote::replicator::StreamError;
 use highwater_client::StreamUrl;
+use highwater_client::code::Code;
 use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};

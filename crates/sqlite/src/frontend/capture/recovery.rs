@@ -1,6 +1,5 @@
 //! The only writes to a source that stays in place. They precede the program's start, or follow its end.
 
-use super::code::Code;
 use super::context::{Context, Result};
 use super::mirror::state::{State, modified_ns};
 use super::platform::os::{Access, EXCLUSIVE, LockFile};
@@ -8,6 +7,7 @@ use super::platform::processes;
 use super::source::Source;
 use crate::local::bind::existing::roll_back_journal;
 use crate::local::engine::open::{is_hot, remove_if_exists};
+use highwater_client::code::Code;
 use highwater_disk::{File, OpenMode};
 use std::io;
 

@@ -24,6 +24,7 @@ use crate::sys::ffi::code;
 use crate::sys::fork_generation::generation;
 use crate::sys::guard::lock;
 use background::{Closed, Left, UNWATCHED_MAX};
+use highwater_client::code::{Class, Coded as _};
 use highwater_client::{Options as ClientOptions, TokenSource};
 use highwater_disk::{Disk, SystemClock};
 use std::collections::{BTreeMap, VecDeque};
@@ -588,9 +589,9 @@ impl Registry {
 }
 
 fn open_failure(error: &OpenError) -> Failure {
-    let result = match error.code() {
-        "busy" | "in_use" => code::BUSY,
-        "not_bound" | "database_missing" => code::CANTOPEN,
+    let result = match error.class() {
+        Class::Busy => code::BUSY,
+        Class::Missing => code::CANTOPEN,
         _ => code::IOERR,
     };
     Failure::new(result, error.to_string())

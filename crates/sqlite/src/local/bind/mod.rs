@@ -23,6 +23,7 @@ use crate::local::engine::file_locks::{lock_attach, lock_database, lock_process}
 use crate::local::engine::{Binding, Layout, OpenError};
 use crate::local::settings::{RETENTION_MS_DEFAULT, set_retention_ms};
 use highwater_base::{Incarnation, Millis, Offset};
+use highwater_client::code::{Code, Coded};
 use highwater_disk::{Disk, OpenMode};
 use std::io;
 use std::path::Path;
@@ -143,21 +144,27 @@ impl BindError {
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &'static str {
-        match self {
-            Self::Open(error) => error.code(),
-            Self::Elsewhere { .. } => "bound_elsewhere",
-            Self::Exists { .. } | Self::Leftover { .. } => "exists",
-            Self::NotADatabase { .. } => "not_a_database",
-            Self::HotJournal { .. } => "hot_journal",
-            Self::Option(_) => "invalid_option",
-            Self::Empty => "empty_stream",
-            Self::Io(_) => "io",
-        }
+        self.kind().name()
     }
 
     pub(crate) fn io(layout: &Layout) -> impl Fn(io::Error) -> Self + use<> {
         let path = layout.database.display().to_string();
         move |error| Self::Io(io::Error::new(error.kind(), format!("{path}: {error}")))
+    }
+}
+
+impl Coded for BindError {
+    fn kind(&self) -> Code {
+        match self {
+            Self::Open(error) => error.kind(),
+            Self::Elsewhere { .. } => Code::BoundElsewhere,
+            Self::Exists { .. } | Self::Leftover { .. } => Code::Exists,
+            Self::NotADatabase { .. } => Code::NotADatabase,
+            Self::HotJournal { .. } => Code::HotJournal,
+            Self::Option(_) => Code::InvalidOption,
+            Self::Empty => Code::EmptyStream,
+            Self::Io(_) => Code::Io,
+        }
     }
 }
 

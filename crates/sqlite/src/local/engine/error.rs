@@ -4,6 +4,7 @@ use crate::formats::layout::captured_by;
 use crate::formats::meta::MetaError;
 use crate::local::engine::{Layout, StopReason};
 use crate::local::log::ScanError;
+use highwater_client::code::{Class, Code, Coded};
 use std::fmt::Display;
 use std::io;
 use thiserror::Error;
@@ -114,27 +115,33 @@ impl OpenError {
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &'static str {
-        match self {
-            Self::NotBound { .. } => "not_bound",
-            Self::Busy { .. } => "busy",
-            Self::InUse { .. } => "in_use",
-            Self::Missing { .. } => "database_missing",
-            Self::Foreign { .. } => "foreign_write",
-            Self::Damaged { .. } => "log_damaged",
-            Self::Meta { .. } => "meta_damaged",
-            Self::Reset { reason, .. } => reason.code.as_str(),
-            Self::Io { .. } => "io",
-        }
+        self.kind().name()
     }
 
     /// Whether the database is only in use, so that a later open may succeed.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        matches!(self, Self::Busy { .. } | Self::InUse { .. })
+        self.class() == Class::Busy
     }
 
     pub(crate) fn io(layout: &Layout) -> impl Fn(io::Error) -> Self + use<> {
         let path = layout.database.display().to_string();
         move |error| Self::Io { path: path.clone(), error }
+    }
+}
+
+impl Coded for OpenError {
+    fn kind(&self) -> Code {
+        match self {
+            Self::NotBound { .. } => Code::NotBound,
+            Self::Busy { .. } => Code::Busy,
+            Self::InUse { .. } => Code::InUse,
+            Self::Missing { .. } => Code::DatabaseMissing,
+            Self::Foreign { .. } => Code::ForeignWrite,
+            Self::Damaged { .. } => Code::LogDamaged,
+            Self::Meta { .. } => Code::MetaDamaged,
+            Self::Reset { reason, .. } => reason.code.kind(),
+            Self::Io { .. } => Code::Io,
+        }
     }
 }

@@ -3,6 +3,7 @@
 use super::delta;
 use crate::formats::layout::Layout;
 use crate::sys::json_file::read_json;
+use highwater_client::code::{Code, Coded};
 use highwater_disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
@@ -33,9 +34,15 @@ fn as_text<S: serde::Serializer>(path: &Path, serializer: S) -> Result<S::Ok, S:
     serializer.collect_str(&path.display())
 }
 
+impl Coded for SetAside {
+    fn kind(&self) -> Code {
+        Code::named(&self.reason)
+    }
+}
+
 impl fmt::Display for SetAside {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.reason == "history" {
+        if self.kind() == Code::History {
             let path = self.path.display();
             return write!(f, "the stream was restored or recreated, and may lack commits of the earlier file, {path}");
         }

@@ -1,10 +1,11 @@
 //! Requests a branch from the server.
 
 use crate::remote::replicator::{ConnectOptions, StreamError, setup};
-use highwater_api::Code;
+use highwater_api::Code as ServerCode;
 use highwater_api::databases::Branch;
 use highwater_base::Millis;
 use highwater_client::classify::proves_rejection;
+use highwater_client::code::{Code, Coded};
 use highwater_client::error_body::ErrorBody;
 use highwater_client::{Managed, StreamUrl, Unanswered, Verb, Why};
 use percent_encoding::percent_decode_str;
@@ -67,7 +68,7 @@ pub struct Created {
 #[derive(Debug, Clone, Error)]
 #[error("{code}: {text}")]
 pub struct BranchError {
-    code: &'static str,
+    code: Code,
     text: String,
 }
 
@@ -75,11 +76,17 @@ impl BranchError {
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &str {
-        self.code
+        self.kind().name()
     }
 
-    fn new(code: &'static str, text: impl ToString) -> Self {
+    fn new(code: Code, text: impl ToString) -> Self {
         Self { code, text: text.to_string() }
+    }
+}
+
+impl Coded for BranchError {
+    fn kind(&self) -> Code {
+        self.code
     }
 }
 
@@ -100,9 +107,10 @@ pub fn create_with(
     options: BranchOptions,
     mut client: ConnectOptions,
 ) -> Result<Created, BranchError> {
-    let parse = |url: &str| StreamUrl::parse(url).map_err(|error| BranchError::new("url", error));
+    let parse = |url: &str| StreamUrl::parse(url).map_err(|error| BranchError::new(Code::Url, error));
     let source = parse(source)?;
-    let invalid_source = || BranchError::new("url", format!("{source} is not a stream URL; it must contain {ROOT}"));
+    let invalid_source =
+        || BranchError::new(Code::Url, format!("{source} is not a stream URL; it must contain {ROOT}"));
     let (server, source_path) = source.as_str().split_once(ROOT).ok_or_else(invalid_source)?;
     let url = if new.contains("://") {
         parse(new)?
@@ -110,10 +118,10 @@ pub fn create_with(
         parse(&format!("{server}{ROOT}{}", new.strip_prefix(ROOT).unwrap_or(new).trim_start_matches('/')))?
     };
     let elsewhere =
-        || BranchError::new("url", format!("a branch must be on its source's server, below {server}{ROOT}"));
+        || BranchError::new(Code::Url, format!("a branch must be on its source's server, below {server}{ROOT}"));
     let path = url.as_str().strip_prefix(server).and_then(|rest| rest.strip_prefix(ROOT)).ok_or_else(elsewhere)?;
 
-    let decode = |path| percent_decode_str(path).decode_utf8().map_err(|error| BranchError::new("url", error));
+    let decode = |path| percent_decode_str(path).decode_utf8().map_err(|error| BranchError::new(Code::Url, error));
     let mut request = serde_json::json!({ "path": decode(path)?, "source": decode(source_path)? });
     match point {
         BranchPoint::Latest => {}
@@ -131,8 +139,8 @@ pub fn create_with(
         client.client.patience = SEARCH_TIMEOUT;
     }
     let client = client.connect().map_err(|error| match error {
-        StreamError::Setup(error) => BranchError::new("ca_file", error),
-        error => BranchError::new("invalid_option", error),
+        StreamError::Setup(error) => BranchError::new(Code::CaFile, error),
+        error => BranchError::new(Code::InvalidOption, error),
     })?;
     let endpoint = format!("{server}/v1/databases");
     let started = Instant::now();
@@ -163,25 +171,25 @@ fn outcome(server: &str, response: Result<Managed, Unanswered>) -> Result<Branch
     const UNKNOWN: &str = "; the branch may exist, see `highwater db list`";
     let Managed { status, body } = response.map_err(|Unanswered { why, said }| {
         let unknown = if matches!(why, Why::Unknown) { UNKNOWN } else { "" };
-        BranchError::new("unreachable", format!("no response from {server} ({said}){unknown}"))
+        BranchError::new(Code::Unreachable, format!("no response from {server} ({said}){unknown}"))
     })?;
     if let (201, Ok(created)) = (status, serde_json::from_slice(&body)) {
         return Ok(created);
     }
     let (name, message) = ErrorBody::parse(&body).map(|error| (error.code, error.message)).unwrap_or_default();
-    Err(match (status, Code::parse(&name)) {
-        (_, Some(Code::StreamAlreadyExistsConflict)) => BranchError::new("exists", message),
-        (_, Some(Code::CommitNotFound)) => BranchError::new("not_found", message),
-        (_, Some(Code::StreamNotFound | Code::StreamGone)) => {
-            BranchError::new("not_found", format!("the source: {message}"))
+    Err(match (status, ServerCode::parse(&name)) {
+        (_, Some(ServerCode::StreamAlreadyExistsConflict)) => BranchError::new(Code::Exists, message),
+        (_, Some(ServerCode::CommitNotFound)) => BranchError::new(Code::NotFound, message),
+        (_, Some(ServerCode::StreamNotFound | ServerCode::StreamGone)) => {
+            BranchError::new(Code::NotFound, format!("the source: {message}"))
         }
-        (_, Some(Code::InvalidStreamId)) => BranchError::new("url", message),
-        (200..300 | 404 | 405, _) => BranchError::new("unsupported", format!("{server} does not create branches")),
-        (_, Some(Code::Unsupported)) => BranchError::new("unsupported", message),
-        (401, _) => BranchError::new("unauthorized", message + setup::key_advice("unauthorized")),
-        (402, _) => BranchError::new("payment_required", message),
-        (403, _) => BranchError::new("forbidden", message + setup::key_advice("forbidden")),
-        (408 | 429 | 500.., _) => BranchError::new("unavailable", format!("status {status}: {message}{UNKNOWN}")),
-        _ => BranchError::new("rejected", format!("status {status}: {message}")),
+        (_, Some(ServerCode::InvalidStreamId)) => BranchError::new(Code::Url, message),
+        (200..300 | 404 | 405, _) => BranchError::new(Code::Unsupported, format!("{server} does not create branches")),
+        (_, Some(ServerCode::Unsupported)) => BranchError::new(Code::Unsupported, message),
+        (401, _) => BranchError::new(Code::Unauthorized, message + setup::key_advice(Code::Unauthorized)),
+        (402, _) => BranchError::new(Code::PaymentRequired, message),
+        (403, _) => BranchError::new(Code::Forbidden, message + setup::key_advice(Code::Forbidden)),
+        (408 | 429 | 500.., _) => BranchError::new(Code::Unavailable, format!("status {status}: {message}{UNKNOWN}")),
+        _ => BranchError::new(Code::Rejected, format!("status {status}: {message}")),
     })
 }

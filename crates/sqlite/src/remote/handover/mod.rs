@@ -28,10 +28,10 @@ pub use position::Position;
 pub use roles::{needs_restart, set_role};
 
 use closed::CheckOutcome;
+use highwater_client::code::{Code, Coded as _};
 
 use crate::local::bind::{BindError, BindOptions, Bound, bound_to};
 use crate::local::engine::Role;
-use crate::remote::replicator::errors::ErrorKind;
 use crate::remote::replicator::{ConnectOptions, StreamError, bind_with};
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
 use highwater_disk::Disk;
@@ -125,7 +125,7 @@ pub fn prepare_with_cause(
     let Some(role) = options.role else { return Ok(prepared) };
     let mut attempts = 1;
     while let Err(error) = set_role(&**disk, path, role).map_err(StreamError::from) {
-        if error.kind() != ErrorKind::Busy {
+        if error.kind() != Code::Busy {
             return Err(error);
         }
         if attempts == ROLE_ATTEMPTS {
@@ -172,7 +172,7 @@ fn prepare_file(
             Some(result) => result.map(Prepared::Bound),
         };
         match result {
-            Err(error) if error.kind() == ErrorKind::Busy => std::thread::sleep(RETRY),
+            Err(error) if error.kind() == Code::Busy => std::thread::sleep(RETRY),
             // Another process bound the file meanwhile.
             Err(_) if !was_bound && bound_to(&**disk, path)?.is_some() => {}
             result => return Ok((result?, check_error)),

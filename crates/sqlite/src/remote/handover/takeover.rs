@@ -13,12 +13,11 @@ use crate::local::settings;
 use crate::local::shared::{Lock, Word};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::{Remote, recent_state_at};
-use crate::remote::replicator::errors::ErrorKind;
-use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::report::Report as Trouble;
 use crate::sys::guard::lock;
 use highwater_api::copies::{Intent, Report, View};
 use highwater_base::Offset;
+use highwater_client::code::{Class, Code, Coded as _};
 use highwater_client::{Append, Key};
 use highwater_disk::SystemRandom;
 use std::collections::VecDeque;
@@ -150,9 +149,8 @@ impl Standby {
         let append = Append { body: &body, content_type: CONTENT_TYPE, incarnation, key, close: false };
         let stream = remote.stream.with_owner_epoch(epoch);
         let answer = remote.with_retries(|| stream.append(&append).1)?;
-        if answer.status == 413 {
-            let code = Condition::RequestTooLarge.as_str();
-            return Err(StreamError::Refused { code, url: remote.url(), found: answer.describe() }.into());
+        if answer.cause() == Some(highwater_client::Cause::TooLarge) {
+            return Err(StreamError::refused(Code::RequestTooLarge, remote.url(), answer.describe()).into());
         }
         ClaimReply::of(epoch, &answer.outcome).ok_or_else(|| remote.rejection(&answer).into())
     }
@@ -160,12 +158,9 @@ impl Standby {
     /// Shows the failure in the status, and describes it to the machine.
     fn report_failure(&self, error: NotFollowing) -> Input {
         let cause = match &error {
-            NotFollowing::Failed(error) => match error.kind() {
-                ErrorKind::Unavailable => Cause::Temporary,
-                ErrorKind::Forbidden => Cause::Forbidden,
-                ErrorKind::Busy | ErrorKind::Other => Cause::Other,
-            },
-            NotFollowing::Stale(_) => Cause::Other,
+            NotFollowing::Failed(error) if error.class() == Class::Outage => Cause::Temporary,
+            NotFollowing::Failed(error) if error.kind() == Code::Forbidden => Cause::Forbidden,
+            NotFollowing::Failed(_) | NotFollowing::Stale(_) => Cause::Other,
         };
         if let NotFollowing::Failed(error) = &error {
             *lock(&self.takeover_rejection) = error.condition().map(|_| error.to_string());

@@ -1,7 +1,7 @@
 //! Blocking requests to a database's stream, with retries. They are used to bind (attach a database file to a stream),
 //! restore and verify.
 
-use super::errors::{StreamError, code};
+use super::errors::StreamError;
 use super::setup;
 use crate::formats::batch::{CONTENT_TYPE, Opening, opening};
 use crate::formats::meta::Meta;
@@ -9,12 +9,12 @@ use crate::local::bind::BoundStream;
 use crate::local::engine::Engine;
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::sys::guard::lock;
-use highwater_api::Code;
 use highwater_base::{Backoff, Incarnation, Millis, Offset, Random};
 use highwater_client::backend::{State, Transport};
+use highwater_client::code::Code;
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{
-    Answer, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
+    Answer, Cause, From, Head, Identity, Outcome, PROTOCOL, Read, ReadResponse, Rejection, Stream, StreamUrl,
 };
 use highwater_disk::SystemRandom;
 use std::sync::{Arc, Mutex};
@@ -139,7 +139,7 @@ impl Remote {
         let answer = self.with_retries(|| {
             let (_, answer) = self.stream.head();
             identity = answer.identity;
-            let is_anonymous = identity.is_none() && (200..300).contains(&answer.answer.status);
+            let is_anonymous = identity.is_none() && matches!(answer.answer.cause(), None | Some(Cause::Unrecognized));
             anonymous_success = is_anonymous.then(|| answer.answer.describe());
             answer.answer
         });
@@ -148,8 +148,7 @@ impl Remote {
             return Err(StreamError::NoServerIdentity { url: self.url(), found });
         }
         let answer = answer?;
-        let missing = matches!(&answer.outcome, Outcome::Refused(rejection) if rejection.status == 404);
-        if !missing && !matches!(answer.outcome, Outcome::Done(_)) {
+        if !matches!(answer.cause(), None | Some(Cause::NotFound)) {
             return Err(self.rejection(&answer));
         }
         let Some(identity) = identity else {
@@ -169,7 +168,7 @@ impl Remote {
             Ok(None) => {}
             Err(StreamError::NotFound { url }) => {
                 let found = "410: it was deleted, and its path is reserved until its branches are too".to_owned();
-                return Err(StreamError::Refused { code: "not_found", url, found });
+                return Err(StreamError::refused(Code::NotFound, url, found));
             }
             Err(error) => return Err(error),
         }
@@ -258,7 +257,7 @@ impl Remote {
         let mut reports = 0;
         self.request(|| {
             let mut answer = attempt().map(Some);
-            reports += u32::from(answer.code == Code::StoredBytesDamaged.name());
+            reports += u32::from(answer.cause() == Some(Cause::Damaged));
             if reports == reports_max {
                 answer.outcome = Outcome::Done(None);
             }
@@ -269,10 +268,11 @@ impl Remote {
     /// Sends a request that is safe to repeat, with retries.
     pub(crate) fn request<T>(&self, attempt: impl FnMut() -> Answer<T>) -> Result<T, StreamError> {
         let answer = self.with_retries(attempt)?;
+        let cause = answer.cause();
         match answer.outcome {
             Outcome::Done(done) => Ok(done),
-            Outcome::Refused(Rejection { status: 412, .. }) => Err(StreamError::Replaced { url: self.url() }),
-            Outcome::Refused(Rejection { status: 410, next: Some(next), .. }) => {
+            _ if cause == Some(Cause::Replaced) => Err(StreamError::Replaced { url: self.url() }),
+            Outcome::Refused(Rejection { next: Some(next), .. }) if cause == Some(Cause::Gone) => {
                 Err(StreamError::Retained { url: self.url(), retained: next.0 })
             }
             _ => Err(self.rejection(&answer)),
@@ -295,13 +295,15 @@ impl Remote {
         let mut random = SystemRandom;
         for attempts in 1.. {
             let answer = attempt();
-            if let Some((code, found)) = setup::mistake(self.stream.client()).filter(|_| answer.status == 0) {
-                return Err(StreamError::Refused { code, url: self.url(), found });
+            if answer.cause() == Some(Cause::NoResponse)
+                && let Some((code, found)) = setup::mistake(self.stream.client())
+            {
+                return Err(StreamError::refused(code, self.url(), found));
             }
             let is_temporary = match &answer.outcome {
                 // An unrecognized 2xx response is probably an unrelated web page, so try only three times.
-                Outcome::Unknown => !(200..300).contains(&answer.status) || attempts < 3,
-                Outcome::Refused(rejection) => matches!(rejection.status, 408 | 429 | 500..=599),
+                Outcome::Unknown => answer.cause() != Some(Cause::Unrecognized) || attempts < 3,
+                Outcome::Refused(_) => answer.cause() == Some(Cause::Unavailable),
                 _ => false,
             };
             if !is_temporary {
@@ -312,13 +314,10 @@ impl Remote {
                 *lock(&self.retry_at) = Instant::now() + Duration::from_millis(requested_delay_ms);
             }
             let is_past_deadline = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-            let is_outage = answer.code != Code::StoredBytesDamaged.name();
+            let is_outage = answer.cause() != Some(Cause::Damaged);
             let waits_for_deadline = is_outage && self.deadline.is_some() && self.transport().outlasts_outages;
             if is_past_deadline || (attempts >= self.attempts_max && !waits_for_deadline) {
-                return Err(match answer.status {
-                    0 => StreamError::Unreachable { url: self.url(), found: answer.describe() },
-                    _ => self.rejection(&answer),
-                });
+                return Err(self.rejection(&answer));
             }
             let bound = Backoff { min: 100, max: 2_000 }.delay(attempts);
             // A person or a transaction waits for this attempt.
@@ -329,16 +328,10 @@ impl Remote {
     }
 
     pub(crate) fn rejection<T>(&self, answer: &Answer<T>) -> StreamError {
-        let code = match (&answer.outcome, answer.status) {
-            (Outcome::Redirected, _) | (Outcome::Unknown, 301..=303) => "redirected",
-            _ if answer.code == "NOT_DATABASE_OWNER" => "fenced",
-            (_, 401) => "unauthorized",
-            (_, 402) => "payment_required",
-            (_, 403) => code::FORBIDDEN,
-            (_, 404 | 410) => return StreamError::NotFound { url: self.url() },
-            (_, 408 | 429 | 500..=599) => code::UNAVAILABLE,
-            _ => "rejected",
-        };
-        StreamError::Refused { code, url: self.url(), found: answer.describe() }
+        match answer.cause().map_or(Code::Rejected, Cause::code) {
+            Code::NotFound => StreamError::NotFound { url: self.url() },
+            Code::Unreachable => StreamError::Unreachable { url: self.url(), found: answer.describe() },
+            code => StreamError::refused(code, self.url(), answer.describe()),
+        }
     }
 }

@@ -24,7 +24,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -63,8 +63,8 @@ pub(super) struct Driver {
     pub has_sent: AtomicBool,
     /// This process has found the stream closed to writes.
     pub is_stream_closed: AtomicBool,
-    /// The HTTP status of the last response, or 0.
-    pub last_status: AtomicU16,
+    /// The last request was refused for its credentials.
+    pub was_forbidden: AtomicBool,
     pub poll: OnceLock<Poll>,
     pub last_snapshot: Mutex<Snapshot>,
     pub closed: AtomicBool,
@@ -186,7 +186,7 @@ impl Driver {
             urgent,
             has_sent,
             is_stream_closed: AtomicBool::new(false),
-            last_status: AtomicU16::new(0),
+            was_forbidden: AtomicBool::new(false),
             poll: OnceLock::new(),
             last_snapshot,
             closed,

@@ -3,8 +3,9 @@
 use super::machine::Condition;
 use super::setup::{key_advice, path_advice};
 use crate::local::bind::BindError;
-use crate::local::engine::{OpenError, StopCode, StopReason};
+use crate::local::engine::{StopCode, StopReason};
 use highwater_client::backend::Transport;
+use highwater_client::code::{Code, Coded};
 use highwater_client::{SetupError, UrlError};
 use thiserror::Error;
 
@@ -51,10 +52,16 @@ impl SyncedError {
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &'static str {
+        self.kind().name()
+    }
+}
+
+impl Coded for SyncedError {
+    fn kind(&self) -> Code {
         match self {
-            Self::Timeout { .. } => "synced_timeout",
-            Self::Stopped(reason) => reason.code.as_str(),
-            Self::Forked => "forked",
+            Self::Timeout { .. } => Code::SyncedTimeout,
+            Self::Stopped(reason) => reason.code.kind(),
+            Self::Forked => Code::Forked,
         }
     }
 }
@@ -137,7 +144,7 @@ pub enum StreamError {
         retained: u64,
     },
     /// The server or a proxy rejected the request, or a wrong setting prevents it.
-    #[error("{code}: {}", describe_refusal(code, url, found))]
+    #[error("{code}: {}", describe_refusal(Code::named(code), url, found))]
     Refused {
         /// The error code, as the database's status would report it.
         code: &'static str,
@@ -185,36 +192,22 @@ pub enum StreamError {
     },
 }
 
-/// The codes of [`StreamError::Refused`] that have an [`ErrorKind`].
-pub(super) mod code {
-    pub const FORBIDDEN: &str = "forbidden";
-    pub const UNAVAILABLE: &str = "unavailable";
-}
-
-/// What this crate's decisions need to know of a [`StreamError`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ErrorKind {
-    /// Another process has the database open.
-    Busy,
-    /// The API key lacks a scope.
-    Forbidden,
-    /// The server does not respond, or cannot serve the request now.
-    Unavailable,
-    Other,
-}
-
-fn describe_refusal(code: &str, url: &str, found: &str) -> String {
+fn describe_refusal(code: Code, url: &str, found: &str) -> String {
     if !Transport::of(url).has_server {
         return format!("{url}: {found}");
     }
     let separator = if url.is_empty() { "" } else { ": " };
-    let about_path = if code == code::FORBIDDEN { path_advice(url) } else { "" };
+    let about_path = if code == Code::Forbidden { path_advice(url) } else { "" };
     format!("{url}{separator}{found}{about_path}{}", key_advice(code))
 }
 
 impl StreamError {
     pub(crate) fn unavailable(url: String, found: &str) -> Self {
-        Self::Refused { code: code::UNAVAILABLE, url, found: found.to_owned() }
+        Self::refused(Code::Unavailable, url, found.to_owned())
+    }
+
+    pub(crate) fn refused(code: Code, url: String, found: String) -> Self {
+        Self::Refused { code: code.name(), url, found }
     }
 
     /// The condition that the status shows for it, unless that is `retrying`.
@@ -229,37 +222,37 @@ impl StreamError {
             Condition::ProtocolMismatch,
             Condition::Rejected,
         ];
-        conditions.into_iter().find(|condition| condition.as_str() == self.code())
-    }
-
-    pub(crate) fn kind(&self) -> ErrorKind {
-        match self {
-            Self::Files(BindError::Open(OpenError::Busy { .. })) => ErrorKind::Busy,
-            Self::Refused { code: code::FORBIDDEN, .. } => ErrorKind::Forbidden,
-            Self::Refused { code: code::UNAVAILABLE, .. } | Self::Unreachable { .. } => ErrorKind::Unavailable,
-            _ => ErrorKind::Other,
-        }
+        conditions.into_iter().find(|condition| condition.kind() == self.kind())
     }
 
     /// The code an application can switch on.
     #[must_use]
     pub fn code(&self) -> &str {
         match self {
-            Self::Url(_) => "url",
-            Self::Setup(_) => "ca_file",
-            Self::NoServerIdentity { .. } => "no_server_identity",
-            Self::ProtocolMismatch { .. } => "protocol_mismatch",
-            Self::NotFound { .. } | Self::NoCommit { .. } => "not_found",
-            Self::Foreign { .. } => "rejected",
-            Self::NotEmpty { .. } => "not_empty",
-            Self::Empty { .. } => "empty",
-            Self::Closed { .. } => "closed",
-            Self::Retained { .. } => "retained",
             Self::Refused { code, .. } => code,
-            Self::Unreachable { .. } => "unreachable",
-            Self::Damaged { .. } => "damaged",
-            Self::Replaced { .. } => "recreated",
-            Self::Files(error) => error.code(),
+            _ => self.kind().name(),
+        }
+    }
+}
+
+impl Coded for StreamError {
+    fn kind(&self) -> Code {
+        match self {
+            Self::Url(_) => Code::Url,
+            Self::Setup(_) => Code::CaFile,
+            Self::NoServerIdentity { .. } => Code::NoServerIdentity,
+            Self::ProtocolMismatch { .. } => Code::ProtocolMismatch,
+            Self::NotFound { .. } | Self::NoCommit { .. } => Code::NotFound,
+            Self::Foreign { .. } => Code::Rejected,
+            Self::NotEmpty { .. } => Code::NotEmpty,
+            Self::Empty { .. } => Code::Empty,
+            Self::Closed { .. } => Code::Closed,
+            Self::Retained { .. } => Code::Retained,
+            Self::Refused { code, .. } => Code::named(code),
+            Self::Unreachable { .. } => Code::Unreachable,
+            Self::Damaged { .. } => Code::Damaged,
+            Self::Replaced { .. } => Code::Recreated,
+            Self::Files(error) => error.kind(),
         }
     }
 }

@@ -14,6 +14,7 @@ use crate::local::shared::{Text, Word};
 use crate::sys::guard::lock;
 use highwater_base::Random;
 use highwater_client::backend::Backend;
+use highwater_client::code::Code;
 use highwater_client::{Stream, StreamUrl};
 use highwater_disk::{SystemRandom, memory};
 use serde::{Deserialize, Serialize};
@@ -26,7 +27,6 @@ use std::time::{Duration, Instant};
 const THREAD_RETRY: Duration = Duration::from_millis(100);
 
 /// The condition while a restore from a bucket would stop at damage.
-const DAMAGED: &str = "damaged";
 const DAMAGE_TEXT: &str = "the bucket has lost an object, so the latest commits cannot be restored until the snapshot that \
     is now taken has replaced it. Keep the local files";
 
@@ -154,8 +154,9 @@ impl Replication {
         }
     }
 
-    pub(crate) fn last_status(&self) -> u16 {
-        self.driver.last_status.load(SeqCst)
+    /// Whether the last request was refused for its credentials.
+    pub(crate) fn was_forbidden(&self) -> bool {
+        self.driver.was_forbidden.load(SeqCst)
     }
 
     pub(crate) fn has_sent(&self) -> bool {
@@ -175,7 +176,7 @@ impl Replication {
     /// Why commits are not getting through; empty if they are.
     pub(crate) fn trouble(&self) -> String {
         if self.needs_repair() {
-            return format!("{DAMAGED}: {DAMAGE_TEXT}");
+            return format!("{}: {DAMAGE_TEXT}", Code::Damaged);
         }
         let shared = &self.driver.engine.shared;
         let version = shared.version(Text::Replication);
@@ -190,8 +191,8 @@ impl Replication {
     }
 
     /// The code with which a [trouble](Self::trouble) begins.
-    pub(crate) fn trouble_code(&self) -> String {
-        if self.needs_repair() { DAMAGED.to_owned() } else { Report::load(&self.driver.engine.shared).code() }
+    pub(crate) fn trouble_code(&self) -> Code {
+        if self.needs_repair() { Code::Damaged } else { Report::load(&self.driver.engine.shared).code() }
     }
 
     /// Waits until the stream has every commit logged before the call. It also waits for a round trip, started after
@@ -347,7 +348,7 @@ impl Replication {
         let engine = &self.driver.engine;
         let mut parts = Report::load(&engine.shared).parts(engine.stop_reason().is_some(), self.waiting.load(SeqCst));
         if self.needs_repair() {
-            parts.replication["condition"] = DAMAGED.into();
+            parts.replication["condition"] = Code::Damaged.name().into();
             parts.replication["last_error"] = DAMAGE_TEXT.into();
         }
         if let Some((all, put_or_list)) = self.backend.as_deref().map(Backend::recent_requests) {

@@ -4,12 +4,10 @@ use super::errors::StreamError;
 use super::machine::{Condition, Snapshot};
 use crate::local::engine::{StatusParts, wall};
 use crate::local::shared::{Lock, Shared, Text};
+use highwater_client::code::{Code, Coded as _};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use std::fmt::Display;
-
-/// The condition of a file that can no longer follow its stream.
-const STALE: &str = "stale";
 
 /// Characters of an error that fit into shared memory after JSON escaping.
 const ERROR_CHARACTERS_MAX: usize = 600;
@@ -18,7 +16,7 @@ const ERROR_CHARACTERS_MAX: usize = 600;
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
     state: Option<String>,
-    condition: Option<String>,
+    condition: Option<Code>,
     since: Option<u64>,
     attempts: u32,
     retry_at: Option<u64>,
@@ -38,7 +36,7 @@ impl Report {
     pub fn store(shared: &Shared, snapshot: &Snapshot, now: u64) -> bool {
         let to_wall = |at: u64| (wall().0 + at).saturating_sub(now);
         let before = Self::load(shared);
-        let condition = snapshot.condition.map(|(condition, _)| condition.as_str().to_owned());
+        let condition = snapshot.condition.map(|(condition, _)| condition.kind());
         let report = Self {
             state: Some(snapshot.state.to_owned()),
             since: before
@@ -68,15 +66,15 @@ impl Report {
         let condition = error.condition().unwrap_or(Condition::Retrying);
         Self::update(shared, |before| {
             let attempts = before.attempts.saturating_add(1);
-            Self { attempts, ..before.with_condition(condition.as_str(), error) }
+            Self { attempts, ..before.with_condition(condition.kind(), error) }
         })
     }
 
     /// Stores why the file no longer shows its stream, as `stale` unless a more exact condition is given. Returns
     /// whether the report changed.
     pub fn store_stale(shared: &Shared, condition: Option<Condition>, why: &dyn Display) -> bool {
-        let name = condition.map_or(STALE, Condition::as_str);
-        Self::update(shared, |before| Self { is_stale: condition.is_some(), ..before.with_condition(name, why) })
+        let code = condition.map_or(Code::Stale, |condition| condition.kind());
+        Self::update(shared, |before| Self { is_stale: condition.is_some(), ..before.with_condition(code, why) })
     }
 
     /// Removes what the two functions above stored. Returns whether the report changed.
@@ -89,10 +87,10 @@ impl Report {
         Self::update(shared, |_| Self { state: Some("owner".to_owned()), ..Self::default() });
     }
 
-    fn with_condition(&self, condition: &str, error: &dyn Display) -> Self {
+    fn with_condition(&self, condition: Code, error: &dyn Display) -> Self {
         Self {
             state: self.state.clone(),
-            condition: Some(condition.to_owned()),
+            condition: Some(condition),
             since: self.since.or(Some(wall().0)),
             last_error: Some(error.to_string().chars().take(ERROR_CHARACTERS_MAX).collect()),
             ..Self::default()
@@ -110,12 +108,12 @@ impl Report {
 
     /// Why the file no longer shows its stream, if that is known. It begins with an error code.
     pub fn staleness(self) -> Option<String> {
-        self.last_error.filter(|_| self.is_stale || self.condition.as_deref() == Some(STALE))
+        if self.is_stale || self.condition == Some(Code::Stale) { self.last_error } else { None }
     }
 
     /// The condition and the last error, if the condition needs an operator.
     pub fn rejection(self) -> Option<String> {
-        let needs_operator = self.condition.as_deref()? != Condition::Retrying.as_str();
+        let needs_operator = self.condition? != Code::Retrying;
         needs_operator.then(|| self.trouble())
     }
 
@@ -130,14 +128,17 @@ impl Report {
 
     /// The condition and the last error; empty while replication is healthy.
     pub fn trouble(self) -> String {
-        let error_code = self.last_error.as_deref().and_then(|error| Some(error.split_once(':')?.0));
-        let condition = self.condition.filter(|condition| error_code != Some(condition));
-        condition.into_iter().chain(self.last_error).collect::<Vec<_>>().join(": ")
+        match (self.condition, self.last_error) {
+            (Some(condition), Some(error)) if Code::of_message(&error) != condition => format!("{condition}: {error}"),
+            (_, Some(error)) => error,
+            (Some(condition), None) => condition.to_string(),
+            (None, None) => String::new(),
+        }
     }
 
     /// Only a failure of the local files has no condition.
-    pub fn code(self) -> String {
-        self.condition.unwrap_or_else(|| "local".to_owned())
+    pub fn code(self) -> Code {
+        self.condition.unwrap_or(Code::Local)
     }
 
     pub fn parts(&self, stopped: bool, waiting: usize) -> StatusParts {

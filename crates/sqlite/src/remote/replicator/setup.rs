@@ -1,16 +1,17 @@
 //! Errors for wrong settings: each has the setting as its code, and says what to change.
 
+use highwater_client::code::Code;
 use highwater_client::{Client, Mistake, Setting};
 
 /// The code and the message of the mistake that the client's last request showed.
 ///
 /// A web page is left to the caller, because a proxy may serve one while the server of a bound database is down.
-pub(crate) fn mistake(client: &Client) -> Option<(&'static str, String)> {
+pub(crate) fn mistake(client: &Client) -> Option<(Code, String)> {
     let (mistake, message) = client.mistake().filter(|(mistake, _)| *mistake != Mistake::NotHighwater)?;
     let code = match mistake.setting() {
-        Setting::Token => "token_file",
-        Setting::Certificate => "ca_file",
-        _ => "url",
+        Setting::Token => Code::TokenFile,
+        Setting::Certificate => Code::CaFile,
+        _ => Code::Url,
     };
     Some((code, message))
 }
@@ -22,10 +23,10 @@ pub(crate) fn path_advice(url: &str) -> &'static str {
 }
 
 /// Advice to append to the server's rejection of a key.
-pub(crate) fn key_advice(code: &str) -> &'static str {
+pub(crate) fn key_advice(code: Code) -> &'static str {
     match code {
-        "unauthorized" => "; give a valid API key in token, token_file, HIGHWATER_TOKEN or HIGHWATER_TOKEN_FILE",
-        "forbidden" => {
+        Code::Unauthorized => "; give a valid API key in token, token_file, HIGHWATER_TOKEN or HIGHWATER_TOKEN_FILE",
+        Code::Forbidden => {
             "; the API key in token, token_file, HIGHWATER_TOKEN or HIGHWATER_TOKEN_FILE must cover this path, with the \
              scope read and, for a writer, create, append and snapshot"
         }

@@ -1,8 +1,9 @@
 //! Decides whether a start repeats a restore that an outage has interrupted. The next attempt keeps what has arrived.
 
 use super::source::RestoreProgress;
-use crate::remote::replicator::errors::{ErrorKind, StreamError};
+use crate::remote::replicator::errors::StreamError;
 use highwater_client::backend::Transport;
+use highwater_client::code::{Class, Coded as _};
 use std::time::{Duration, Instant};
 
 pub(crate) struct Outage {
@@ -27,7 +28,7 @@ impl Outage {
     }
 
     pub fn may_end_in_time(&self, error: &StreamError) -> bool {
-        error.kind() == ErrorKind::Unavailable && self.progressed_at.elapsed() < self.timeout
+        error.class() == Class::Outage && self.progressed_at.elapsed() < self.timeout
     }
 }
 

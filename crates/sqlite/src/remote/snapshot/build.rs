@@ -16,6 +16,7 @@ use crate::remote::replicator::connect::Remote;
 use crate::remote::restore::History;
 use crate::remote::restore::source::{Rebuilt, Report, Source};
 use highwater_base::{Millis, Offset};
+use highwater_client::code::Code;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
 use std::sync::Arc;
@@ -66,7 +67,7 @@ impl<'a> Attempt<'a> {
                 return Ok(());
             }
             let found = "with commits of another machine; take the snapshot there".to_owned();
-            return Err(StreamError::Refused { code: "fenced", url: self.remote.url(), found });
+            return Err(StreamError::refused(Code::Fenced, self.remote.url(), found));
         }
         state.outage_end_ms = source.snapshot.outage_end_ms.unwrap_or(0);
         state.outage_ms = source.snapshot.outage_ms.unwrap_or(0);
@@ -239,7 +240,8 @@ fn append_image(
     let mut write = |bytes: &[u8]| {
         file.write_at(bytes, end)?;
         end += bytes.len() as u64;
-        let too_large = || format!("snapshot_too_large: the server takes {bytes_max} bytes; all history is kept");
+        let too_large =
+            || format!("{}: the server takes {bytes_max} bytes; all history is kept", Code::SnapshotTooLarge);
         if end > bytes_max { Err(io::Error::other(too_large())) } else { Ok(()) }
     };
     let shape = (restoring.page_size(), restoring.pages());

@@ -16,6 +16,7 @@ use crate::remote::replicator::StreamError;
 use crate::remote::restore::source::{Meter, Rebuilt, Report, Source};
 use crate::remote::restore::{History, resume};
 use highwater_base::{Millis, Offset};
+use highwater_client::code::{Code, Coded as _};
 use highwater_disk::{Disk, OverlayDisk};
 use std::io;
 use std::sync::Arc;
@@ -60,7 +61,7 @@ impl<'a> Attempt<'a> {
         if takes_image {
             state.uploaded_bytes = run.uploader.uploaded_bytes();
         }
-        if matches!(result, Err(StreamError::Refused { code: "payment_required", .. })) {
+        if result.as_ref().is_err_and(|error| error.kind() == Code::PaymentRequired) {
             // Commits need the quota more than an unfinished snapshot does.
             drop(run.source.change(|snapshots| snapshots.discard_parts()));
         }

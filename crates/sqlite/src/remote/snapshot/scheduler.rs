@@ -15,6 +15,7 @@ use crate::sys::spawn::spawn;
 use highwater_base::Offset;
 use highwater_base::planted::{Bug, active};
 use highwater_client::backend::{Transport, buckets_for};
+use highwater_client::code::Code;
 use highwater_disk::Disk;
 use std::path::Path;
 use std::sync::Arc;
@@ -176,7 +177,7 @@ pub fn snapshot(
     let result = if owner_epoch(&engine).is_none() && engine.progress().acknowledged_lsn > 0 {
         let found =
             "that this file is a standby, not its writer; take the snapshot on the machine that writes".to_owned();
-        Err(StreamError::Refused { code: "fenced", url: engine.binding().url, found })
+        Err(StreamError::refused(Code::Fenced, engine.binding().url, found))
     } else {
         let _only = engine.shared.lock(Lock::Snapshot);
         attempt(&engine, client, Trigger::Command, progress)

@@ -8,8 +8,8 @@ pub(super) mod state;
 
 use super::access;
 use super::advice;
-use super::code::{Code, is_missing_or_mixed};
 use super::context::{CaptureError, Context, Result};
+use super::faults::is_missing_or_mixed;
 use super::health::{Ages, Condition};
 use super::setup::Setup;
 use super::source::{Source, Span};
@@ -28,6 +28,7 @@ use crate::remote::replicator::{ConnectOptions, Replication};
 use crate::remote::snapshot::Scheduler;
 use crate::sys::guard::lock;
 use highwater_client::Options as ClientOptions;
+use highwater_client::code::{Code, Coded as _};
 use highwater_disk::OpenMode;
 use history::{Entry, History, Past};
 use image::{Difference, Image};
@@ -138,7 +139,7 @@ pub(super) fn stopped(context: &Context, url: &str, StopReason { code, text }: S
         }
         None => text,
     };
-    context.error(Code::Stopped(code), format!("is no longer replicated: {text}"))
+    context.error(code.kind(), format!("is no longer replicated: {text}"))
 }
 
 /// Whether the program has deleted or overwritten the mirror's files, or made them read-only.
@@ -206,10 +207,10 @@ impl Mirror {
             return Some(Condition::of(&error));
         }
         if let Some(message) = self.engine.disk_error() {
-            return Some(Condition::with_message(Code::DiskFull.as_str(), message));
+            return Some(Condition::verbatim(Code::DiskFull, message));
         }
         let trouble = self.replication.trouble();
-        (!trouble.is_empty()).then(|| Condition::with_message(&self.replication.trouble_code(), trouble))
+        (!trouble.is_empty()).then(|| Condition::verbatim(self.replication.trouble_code(), trouble))
     }
 
     /// How long ago the oldest commit that the stream lacks was logged.

@@ -3,7 +3,6 @@
 
 use crate::formats::meta::Meta;
 use crate::frontend::capture::access::{Access, Handling};
-use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{Context, Result};
 use crate::frontend::capture::folder;
 use crate::frontend::capture::platform::os::{Identity, Version};
@@ -11,6 +10,7 @@ use crate::local::bind::{Lineage, bound_to};
 use crate::local::engine::open::bytes_of;
 use crate::local::settings;
 use crate::sys::json_file::read_json;
+use highwater_client::code::{Code, Coded as _};
 use serde::{Deserialize, Serialize};
 use std::io::{self, ErrorKind};
 use std::time::UNIX_EPOCH;

@@ -2,7 +2,6 @@
 //! trouble with replication, and a large `-wal`.
 
 use crate::formats::layout::captured_by;
-use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{Context, Options};
 use crate::frontend::capture::health::Condition;
 use crate::frontend::capture::mirror::Mirror;
@@ -12,6 +11,7 @@ use crate::frontend::capture::source::Source;
 use crate::frontend::vfs::notices::{NoticeTracker, Observation};
 use crate::local::engine::LogPosition;
 use crate::remote::replicator::report::Report;
+use highwater_client::code::Code;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -102,10 +102,10 @@ impl Monitor {
         // Without a response, only the command's own files say anything.
         let others = if command.is_empty() && responded_at.is_none() { Vec::new() } else { uncaptured(&command) };
         let (code, finding) = match (is_missing, suspect_at) {
-            (true, _) => ("database_missing", "it is still missing or empty, so nothing is replicated"),
+            (true, _) => (Code::DatabaseMissing, "it is still missing or empty, so nothing is replicated"),
             (false, None) if others.is_empty() => return,
             (false, _) => {
-                ("database_unused", "the application has never opened it, so none of its writes is replicated")
+                (Code::DatabaseUnused, "the application has never opened it, so none of its writes is replicated")
             }
         };
         let mut warning = format!("{finding}. Check that the application uses this path");
@@ -114,7 +114,7 @@ impl Monitor {
             let user = if command.is_empty() { "Other processes have" } else { "It has" };
             warning += &format!(". {user} these SQLite files open: {names}");
         }
-        let warning = Condition::new(code, warning);
+        let warning = Condition::coded(code, warning);
         context.notice(&warning.message);
         self.warning = Some(warning);
     }
@@ -172,9 +172,9 @@ impl Monitor {
         }
         if self.waiting.is_some_and(|(since, _)| since.elapsed() >= STALLED) {
             let text = format!("nothing that it sent has been acknowledged for {} s or more", STALLED.as_secs());
-            return Some(Condition::new("stalled", text));
+            return Some(Condition::coded(Code::Stalled, text));
         }
-        mirror.owner.lasting_failure().map(|error| Condition::with_message(error.code(), &error))
+        mirror.owner.lasting_failure().map(|error| Condition::of(&*error))
     }
 
     /// A `-wal` lies beside the name under which its database was opened, which may be a link in another place.
@@ -190,7 +190,7 @@ impl Monitor {
         } else if self.hidden_log.is_none() {
             let text = "a program has opened it through a link, and keeps its -wal there, so those commits are not \
                 replicated. Have every program open this path";
-            context.notice(&self.hidden_log.insert(Condition::new("wal_elsewhere", text)).message);
+            context.notice(&self.hidden_log.insert(Condition::coded(Code::WalElsewhere, text)).message);
         }
     }
 
@@ -200,7 +200,7 @@ impl Monitor {
         } else if self.kept_lock.is_none() {
             let text = "its writer keeps its .lock and has no journal, so what is replicated can hold part of a \
                 transaction. Turn off exclusive locking, or use a journal mode other than MEMORY and OFF";
-            context.notice(&self.kept_lock.insert(Condition::new(Code::ExclusiveLock.as_str(), text)).message);
+            context.notice(&self.kept_lock.insert(Condition::coded(Code::ExclusiveLock, text)).message);
         }
     }
 
@@ -215,10 +215,9 @@ impl Monitor {
         let is_large = index.end.is_some_and(|end| u64::from(lag_frames) * u64::from(end.page_size) >= LARGE_WAL_BYTES);
         self.large_wal_ticks = if is_large { self.large_wal_ticks.saturating_add(1) } else { 0 };
         if self.large_wal_ticks == LARGE_WAL_TICKS {
-            context.notice(
-                "large_wal: its -wal file is not being checkpointed, which capture leaves to the application. Remove \
-                 PRAGMA wal_autocheckpoint=0, or end long read transactions",
-            );
+            let text = "its -wal file is not being checkpointed, which capture leaves to the application. Remove \
+                 PRAGMA wal_autocheckpoint=0, or end long read transactions";
+            context.notice(Condition::coded(Code::LargeWal, text).message);
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::frontend::capture::context::Context;
 use crate::frontend::capture::health::Condition;
 use crate::sys::guard::lock;
 use highwater_base::{Millis, rfc3339};
+use highwater_client::code::Code;
 use std::fs;
 use std::io::Write as _;
 
@@ -19,7 +20,7 @@ impl Condition {
         let text = format!(
             "responses have passed since {since}, and {pending_commits} commit(s) exist only on this disk{cause}"
         );
-        Self::new("gate_open", text)
+        Self::coded(Code::GateOpen, text)
     }
 }
 
@@ -52,7 +53,7 @@ pub(crate) fn show(context: &Context, shared: &Shared, since: Option<Millis>) {
     }
     remove_mark(context);
     if let Some(since) = since {
-        // A new file, so that no link leads the write elsewhere. Capture reports a failing disk it
+        // A new file, so that no link leads the write elsewhere. Capture reports a failing disk itself.
         let created = fs::File::create_new(context.folder.join(MARK));
         drop(created.and_then(|mut file| write!(file, "{}", since.0)));
     }

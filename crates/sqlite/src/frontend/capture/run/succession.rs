@@ -2,7 +2,6 @@
 //!
 //! The new contents become the stream's next commit, so the old rows stay in its history.
 
-use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::folder;
 use crate::frontend::capture::mirror::Mirror;
@@ -13,11 +12,11 @@ use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
 use crate::frontend::capture::source::Source;
 use crate::frontend::capture::start::{rebuild, stream};
-use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::restore::source::READ_BYTES;
+use highwater_client::code::Code;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 
@@ -80,7 +79,7 @@ pub(crate) fn download(context: &mut Context, url: &str, predecessor: &Predecess
     // After the download, because the claim notices only what follows that.
     if has_other_writer(context, predecessor)? {
         let text = "is not replicated: another machine has taken its stream over";
-        return Err(context.error(Code::Stopped(StopCode::Fenced), text));
+        return Err(context.error(Code::Fenced, text));
     }
     if context.has_mirror()? {
         let checksum = open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum;

@@ -10,9 +10,9 @@ use super::monitor::Monitor;
 use super::queue::{Shared, Taken};
 use crate::frontend::capture::access::Publisher;
 use crate::frontend::capture::closed;
-use crate::frontend::capture::code::{Code, is_interference, is_refusal, is_temporary};
 use crate::frontend::capture::context::{CaptureError, Context, Event, Result};
 use crate::frontend::capture::decide::machine::{Input, Job, Obstacle, Outcome};
+use crate::frontend::capture::faults::{is_interference, is_temporary};
 use crate::frontend::capture::health::Condition;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
@@ -23,6 +23,7 @@ use crate::frontend::capture::recovery;
 use crate::frontend::capture::source::{Depth, Ending, Source};
 use crate::local::engine::shared_file;
 use crate::sys::guard::lock;
+use highwater_client::code::{Class, Code, Coded as _};
 use std::io;
 use std::sync::{Arc, PoisonError};
 use std::thread::JoinHandle;
@@ -197,7 +198,7 @@ impl Worker {
         let mut queue = lock(&self.shared.queue);
         let outlasts_refusals = self.context.setup.as_ref().is_some_and(|setup| setup.outlasts_refusals);
         queue.has_lost_folder = self.context.root().is_some() && is_interference(&error);
-        let may_pass = is_temporary(&error) || (outlasts_refusals && is_refusal(&error));
+        let may_pass = is_temporary(&error) || (outlasts_refusals && error.class() == Class::Denied);
         let is_temporary = may_pass && !queue.has_lost_folder;
         queue.step(Input::Done(Outcome::Failed { is_temporary }));
         if queue.machine.is_stopped() {
@@ -365,7 +366,7 @@ impl Worker {
     }
 
     fn report_pause(&mut self, error: CaptureError) {
-        if self.pause.as_ref().is_none_or(|earlier| earlier.code() != error.code()) {
+        if self.pause.as_ref().is_none_or(|earlier| earlier.kind() != error.kind()) {
             (self.context.options.report)(Event::Paused(error.to_string()));
             self.pause = Some(error);
         }
@@ -402,7 +403,7 @@ impl Worker {
     /// Whether the next start must prefer the stream. After an unexplained change, a gate has confirmed only what the
     /// stream has. Without a gate the application has gone on confirming writes that only the source has.
     fn is_overwritten(&self) -> bool {
-        let is_unexplained = self.pause.as_ref().is_some_and(|pause| Code::UnexplainedChange.is(pause));
+        let is_unexplained = self.pause.as_ref().is_some_and(|pause| pause.kind() == Code::UnexplainedChange);
         let has_gate = self.context.setup.as_ref().is_some_and(|setup| setup.has_gate);
         let is_gated = || has_gate || lock(&self.shared.queue).responded_at.is_some();
         matches!(self.ending(), Some(Ending::Overwritten { was_open }) if was_open || self.context.root().is_none())

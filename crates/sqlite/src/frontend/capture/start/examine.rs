@@ -8,7 +8,6 @@ use crate::formats::first_page::{HEADER_BYTES, has_later_format};
 use crate::formats::meta::Meta;
 use crate::formats::reserved::is_encrypted;
 use crate::frontend::capture::closed;
-use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::mirror;
 use crate::frontend::capture::mirror::history::Past;
@@ -21,6 +20,7 @@ use crate::local::bind::BindError;
 use crate::local::bind::existing::FileGeometry;
 use crate::local::engine::integrity::PageScan;
 use crate::remote::repair::SCHEMA_COOKIE;
+use highwater_client::code::{Code, Coded as _};
 use highwater_disk::OpenMode;
 use std::io;
 
@@ -154,7 +154,7 @@ impl Examination {
         let image = match self.take_image(context, meta, reads) {
             Ok(Some(image)) => self.image.insert(image),
             Ok(None) => return Ok(File::Missing),
-            Err(error) if !Code::NotADatabase.is(&error) => return Err(error),
+            Err(error) if error.kind() != Code::NotADatabase => return Err(error),
             Err(error) => {
                 let Some(file) = unreadable(context) else { return Err(error) };
                 self.error = Some(error);

@@ -8,7 +8,6 @@ use super::download;
 use crate::formats::meta::Meta;
 use crate::frontend::capture::access::{self, Access as FileAccess, Record};
 use crate::frontend::capture::advice;
-use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::mirror::state::{State, modified_ns};
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE, Identity, LockFile, Version, is_on_other_mount};
@@ -19,6 +18,7 @@ use crate::local::engine::open::{is_hot, remove_if_exists};
 use crate::local::engine::wall;
 use crate::remote::handover;
 use crate::sys::permissions;
+use highwater_client::code::{Code, Coded as _};
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt, fchown};
 use std::path::{Path, PathBuf};
@@ -32,13 +32,17 @@ const COPY_BYTES: u64 = 64 << 20;
 const MARKER: &[u8; 32] = b"Highwater is restoring this file";
 
 impl Reason {
-    fn code_and_text(self) -> (&'static str, &'static str) {
+    fn code_and_text(self) -> (Code, &'static str) {
         match self {
-            Self::Fenced => ("fenced", "another machine took over before its last commits were replicated"),
-            Self::Replaced => ("file_replaced", "it is not the file that was captured"),
-            Self::Stale => ("stale_file", "it is older than its stream"),
-            Self::Broken => ("unverified_file", "it is damaged, as a power loss or an interrupted copy leaves a file"),
-            Self::Unverified => ("unverified_file", "a power loss or a copy may have taken replicated commits from it"),
+            Self::Fenced => (Code::Fenced, "another machine took over before its last commits were replicated"),
+            Self::Replaced => (Code::FileReplaced, "it is not the file that was captured"),
+            Self::Stale => (Code::StaleFile, "it is older than its stream"),
+            Self::Broken => {
+                (Code::UnverifiedFile, "it is damaged, as a power loss or an interrupted copy leaves a file")
+            }
+            Self::Unverified => {
+                (Code::UnverifiedFile, "a power loss or a copy may have taken replicated commits from it")
+            }
         }
     }
 }
@@ -276,7 +280,7 @@ fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>, old: &Path) -> i
     if let Some((code, text)) = keep.map(Reason::code_and_text) {
         // Whatever the file has beyond the stream counts as one commit.
         let acknowledged = meta.acknowledged_lsn;
-        let record = SetAside { path, reason: code.to_owned(), acknowledged, commit: acknowledged + 1 };
+        let record = SetAside { path, reason: code.to_string(), acknowledged, commit: acknowledged + 1 };
         handover::keep(&**disk, &context.mirror, old, &record)?;
         context.notice(format!(
             "{code}: {text}, so it is kept in {}, and the stream's database is used. To replace that with the kept \

@@ -16,8 +16,8 @@ pub(super) mod undo;
 use super::access;
 use super::advice;
 use super::closed;
-use super::code::{Code, is_damage};
 use super::context::{CaptureError, Context, Result};
+use super::faults::is_damage;
 use super::mirror::image::Image;
 use super::mirror::state::State;
 use super::mirror::{self, Mirror};
@@ -31,6 +31,7 @@ use crate::remote::replicator::StreamError;
 use decision::{Decision, Facts, MirrorState, Refusal, Stream, decide};
 use examine::Reads;
 use highwater_client::StreamUrl;
+use highwater_client::code::{Code, Coded as _};
 use install::Replacement;
 use rebuild::Retired;
 use std::time::Instant;
@@ -167,7 +168,8 @@ impl Start<'_> {
                     self.damage = Some(error);
                 }
                 Err(error)
-                    if Code::ExclusiveLock.is(&error) && self.started.elapsed() < self.context.options.timeout => {}
+                    if error.kind() == Code::ExclusiveLock && self.started.elapsed() < self.context.options.timeout => {
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -373,7 +375,7 @@ impl Start<'_> {
                 let what = advice::describe_stop(cause).unwrap_or_default();
                 let code = meta.and_then(|meta| meta.stop).map_or(StopCode::Recreated, |stop| stop.code);
                 let text = format!("cannot be captured: {what}. {}", choices(cause));
-                context.error(Code::Stopped(code), text)
+                context.error(code.kind(), text)
             }
             (Refusal::NoServer, _, Some(Err(error))) => {
                 if survey.mirror == MirrorState::Damaged {

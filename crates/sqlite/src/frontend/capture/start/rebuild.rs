@@ -4,7 +4,6 @@ use crate::formats::layout::MIRROR;
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::COMPRESSION_LEVEL;
 use crate::frontend::capture::advice;
-use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::{Context, Result};
 use crate::frontend::capture::mirror::own::OwnMirror;
 use crate::frontend::capture::mirror::stage::mark_as_wal;
@@ -14,9 +13,10 @@ use crate::local::bind::fresh::empty_page;
 use crate::local::bind::{self, BindOptions};
 use crate::local::engine::open::{Recovery, open_meta, remove_if_exists};
 use crate::local::engine::pages::PageTable;
-use crate::local::engine::{Layout, StopCode, wall};
+use crate::local::engine::{Layout, wall};
 use crate::remote::replicator::{StreamError, bind_with};
 use crate::sys::permissions;
+use highwater_client::code::Code;
 use highwater_disk::{File, OpenMode, create_directory_durably};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,7 +73,7 @@ fn bind_copy(context: &Context, url: &str, source: &Source) -> Result<bool> {
         }
         Err(StreamError::NotEmpty { .. }) => {
             let text = "is not replicated: another machine created the database first";
-            Err(context.error(Code::Stopped(StopCode::Fenced), text))
+            Err(context.error(Code::Fenced, text))
         }
         bound => {
             bound?;

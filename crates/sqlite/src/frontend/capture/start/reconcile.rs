@@ -6,13 +6,13 @@ use super::install::{self, Replacement};
 use crate::formats::meta::Meta;
 use crate::formats::reserved::protects_header;
 use crate::frontend::capture::advice;
-use crate::frontend::capture::code::{Code, is_outage};
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::mirror::image::{Difference, Image};
 use crate::frontend::capture::mirror::state::{State, modified_ns};
 use crate::frontend::capture::mirror::{self, Mirror};
 use crate::frontend::capture::recovery;
 use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
+use highwater_client::code::{Class, Code, Coded as _};
 
 pub(in crate::frontend::capture) enum Plan {
     /// Log the difference, if there is one.
@@ -122,7 +122,7 @@ fn refuse(context: &Context, meta: &Meta, found: Examination, refusal: Refusal) 
             format!("differs from the database at {url}. {choices}. To keep both, choose another URL"),
         ),
         Refusal::Undecided => {
-            let is_unread = found.error.as_ref().is_some_and(is_outage);
+            let is_unread = found.error.as_ref().is_some_and(|error| error.class() == Class::Outage);
             let why = found.error.map(|error| format!(" (its history is unreadable: {error})")).unwrap_or_default();
             let retry = if is_unread { " A start that reaches the stream may be able to tell." } else { "" };
             let text =

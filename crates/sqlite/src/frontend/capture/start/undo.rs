@@ -1,8 +1,8 @@
 //! Leaves a database as it was if its first start fails.
 
-use crate::frontend::capture::code::{Code, is_outage};
 use crate::frontend::capture::context::{CaptureError, Context};
 use crate::frontend::capture::mirror::state::State;
+use highwater_client::code::{Class, Coded as _};
 
 pub(in crate::frontend::capture) struct Undo {
     is_first_start: bool,
@@ -22,7 +22,7 @@ impl Undo {
             return;
         }
         // What was downloaded or logged is kept if the same start can succeed later.
-        let may_succeed_later = is_outage(error) || [Code::InUse, Code::Busy].iter().any(|code| code.is(error));
+        let may_succeed_later = matches!(error.class(), Class::Outage | Class::Busy);
         if may_succeed_later && context.mirror.folder.exists() {
             return;
         }

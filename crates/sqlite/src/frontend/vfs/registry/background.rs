@@ -11,6 +11,7 @@ use crate::sys::ffi::Api;
 use crate::sys::fork_generation::generation;
 use crate::sys::guard::lock;
 use highwater_base::Clock;
+use highwater_client::code::{Code, Coded as _};
 use highwater_disk::SystemClock;
 use std::collections::BTreeMap;
 use std::ffi::{CStr, OsString};
@@ -286,7 +287,7 @@ impl Registry {
                 Ok(open) => return unsent.hand_to(state.open.insert(open)),
                 Err(_) => Left::Unsent(Work::Rejected, Box::new(unsent)),
             },
-            Some(Err(error)) if error.is_busy() || ["io", "meta_damaged"].contains(&error.code()) => {
+            Some(Err(error)) if error.is_busy() || matches!(error.kind(), Code::Io | Code::MetaDamaged) => {
                 Left::Unsent(Work::Rejected, Box::new(unsent))
             }
             Some(Err(error)) => Left::Unsendable(error.to_string()),

@@ -9,7 +9,8 @@ use crate::remote::replicator::perform::Body;
 use crate::remote::replicator::report::Report;
 use crate::sys::guard::lock;
 use highwater_base::Clock as _;
-use highwater_client::TokenId;
+use highwater_client::code::Coded as _;
+use highwater_client::{Cause, TokenId};
 use std::io;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -78,7 +79,7 @@ impl Driver {
                 (TokenId::default(), Reply::Local(error.to_string()))
             }
         };
-        self.last_status.store(reply.status(), SeqCst);
+        self.was_forbidden.store(reply.cause() == Some(Cause::Forbidden), SeqCst);
         self.step(core, Event::Answered { token, reply: Box::new(reply) });
         self.is_stream_closed.store(core.machine.is_stream_closed(), SeqCst);
         let was_quick = self.clock.monotonic() < sent_at + DIRECT_RESPONSE_MS_MAX;

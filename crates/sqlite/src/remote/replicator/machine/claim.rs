@@ -8,9 +8,10 @@ use super::types::{Condition, Reply, Request};
 use super::{Action, Environment, Machine, State};
 use crate::formats::batch::{Claim, HEADER_BYTES, NONCE_BYTES, Opening, opening};
 use crate::local::engine::{ClaimWon, StopCode};
-use highwater_api::Code;
 use highwater_base::{Offset, limits};
-use highwater_client::{Answer, ClosedBy, Head, Outcome, ProducerRejection, ReadResponse, Receipt, TokenId, Written};
+use highwater_client::{
+    Answer, Cause, ClosedBy, Head, Outcome, ProducerRejection, ReadResponse, Receipt, TokenId, Written,
+};
 
 /// The encoded size of a claim.
 const CLAIM_BYTES: u64 = (HEADER_BYTES + 2 * NONCE_BYTES) as u64;
@@ -146,7 +147,7 @@ impl Machine {
         out: &mut Vec<Action>,
     ) {
         // The first bytes are lost for good, but this incarnation holds our commits. Only its owner can repair it.
-        let is_lost = response.code == Code::StoredBytesDamaged.name() && !self.transport.has_replicas;
+        let is_lost = response.cause() == Some(Cause::Damaged) && !self.transport.has_replicas;
         if is_lost && self.stream_end > Offset(0) {
             self.opening_seen = true;
             return;
@@ -268,10 +269,10 @@ impl Machine {
                 Some(ProducerRejection::SeqGap { .. } | ProducerRejection::EpochNotClaimed) => {
                     self.probe_then(Some(response.describe()), environment);
                 }
-                None if rejection.status == 413 => {
+                None if response.cause() == Some(Cause::TooLarge) => {
                     self.block(Condition::RequestTooLarge, response.describe(), response.retry_after_ms, environment);
                 }
-                None => self.on_rejection(rejection, token, &response, environment, out),
+                None => self.on_rejection(token, &response, environment, out),
             },
         }
     }

@@ -6,7 +6,7 @@
 use super::types::{Condition, Reply, Request};
 use super::{Action, Environment, Machine, Probe, State, pace};
 use crate::local::engine::StopCode;
-use highwater_client::{Answer, Head, HeadAnswer, Outcome, PROTOCOL, ReadResponse, Rejection, TokenId};
+use highwater_client::{Answer, Cause, Head, HeadAnswer, Outcome, PROTOCOL, ReadResponse, TokenId};
 
 /// Consecutive redirects after which the condition is reported.
 const REDIRECTS_MAX: u32 = 3;
@@ -51,14 +51,14 @@ impl Machine {
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
-        let describes_a_stream = match &response.outcome {
-            Outcome::Done(_) => true,
-            Outcome::Refused(rejection) => matches!(rejection.status, 404 | 410),
+        let missing = matches!(response.cause(), Some(Cause::NotFound | Cause::Gone));
+        let describes_a_stream = match response.cause() {
+            None => true,
             // A web page, for example.
-            _ => identity.is_none() && (200..300).contains(&response.status),
+            Some(Cause::Unrecognized) => identity.is_none(),
+            Some(_) => missing,
         };
         if describes_a_stream {
-            let missing = response.status >= 400;
             match identity {
                 // The database was bound here, so this may be a private stream that is hidden from unauthorized
                 // callers.
@@ -85,11 +85,13 @@ impl Machine {
             }
             Outcome::Redirected => self.on_redirect(response, environment),
             Outcome::Unknown => self.on_unknown_outcome(response, environment),
-            // Another probe would get the same response.
-            Outcome::Refused(rejection) if !matches!(rejection.status, 401..=403 | 408 | 429 | 500..=599) => {
-                self.block_after_probe(Condition::Rejected, response, environment);
-            }
-            Outcome::Refused(rejection) => self.on_rejection(rejection, token, response, environment, out),
+            Outcome::Refused(_) => match response.cause() {
+                Some(Cause::Unauthorized | Cause::PaymentRequired | Cause::Forbidden | Cause::Unavailable) => {
+                    self.on_rejection(token, response, environment, out);
+                }
+                // Another probe would get the same response.
+                _ => self.block_after_probe(Condition::Rejected, response, environment),
+            },
         }
     }
 
@@ -115,7 +117,7 @@ impl Machine {
             Outcome::Done(_) => self.probe_then(None, environment),
             Outcome::Redirected => self.on_redirect(response, environment),
             Outcome::Unknown => self.on_unknown_outcome(response, environment),
-            Outcome::Refused(rejection) => self.on_rejection(rejection, token, response, environment, out),
+            Outcome::Refused(_) => self.on_rejection(token, response, environment, out),
         }
         None
     }
@@ -123,15 +125,14 @@ impl Machine {
     /// Handles a generic rejection. The caller has already handled producer and size errors.
     pub(super) fn on_rejection<T>(
         &mut self,
-        rejection: &Rejection,
         token: TokenId,
         response: &Answer<T>,
         environment: &mut Environment<'_>,
         out: &mut Vec<Action>,
     ) {
         let text = response.describe();
-        match rejection.status {
-            401 => {
+        match response.cause() {
+            Some(Cause::Unauthorized) => {
                 out.push(Action::RereadToken);
                 if self.retries.rejected_token.replace(token) == Some(token) {
                     self.block(Condition::Unauthorized, text, response.retry_after_ms, environment);
@@ -139,11 +140,13 @@ impl Machine {
                     self.retry(text, response.retry_after_ms, environment);
                 }
             }
-            402 => self.block(Condition::PaymentRequired, text, response.retry_after_ms, environment),
-            403 => self.block(Condition::Forbidden, text, response.retry_after_ms, environment),
+            Some(Cause::PaymentRequired) => {
+                self.block(Condition::PaymentRequired, text, response.retry_after_ms, environment)
+            }
+            Some(Cause::Forbidden) => self.block(Condition::Forbidden, text, response.retry_after_ms, environment),
             // The request is fine if the incarnation ID is still ours.
-            412 | 416 => self.probe_then(None, environment),
-            408 | 429 | 500..=599 => self.retry(text, response.retry_after_ms, environment),
+            Some(Cause::Replaced | Cause::BeyondEnd) => self.probe_then(None, environment),
+            Some(Cause::Unavailable) => self.retry(text, response.retry_after_ms, environment),
             _ => self.probe_then(Some(text), environment),
         }
     }
@@ -151,10 +154,10 @@ impl Machine {
     /// Handles a response that leaves the outcome unknown. That includes a login page's redirects, which still count as
     /// redirects.
     pub(super) fn on_unknown_outcome<T>(&mut self, response: &Answer<T>, environment: &mut Environment<'_>) {
-        match response.status {
-            301..=303 => self.on_redirect(response, environment),
+        match response.cause() {
+            Some(Cause::Redirected) => self.on_redirect(response, environment),
             // Repeated success without a receipt may come from something that is not the server.
-            200..=299 if self.retries.attempts >= UNPROVEN_MAX => {
+            None | Some(Cause::Unrecognized) if self.retries.attempts >= UNPROVEN_MAX => {
                 self.retry(response.describe(), response.retry_after_ms, environment);
                 self.probe.get_or_insert(Probe { fallback_error: None });
             }

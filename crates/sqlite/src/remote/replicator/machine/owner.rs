@@ -9,7 +9,7 @@ use crate::formats::batch::{HEADER_BYTES, Opening, opening};
 use crate::local::engine::{InFlightBatch, LogPosition, StopCode, StopReason};
 use highwater_base::planted::{self, Bug};
 use highwater_client::{
-    Answer, ClosedBy, Outcome, ProducerRejection, ReadResponse, Receipt, Rejection, TokenId, Written,
+    Answer, Cause, ClosedBy, Outcome, ProducerRejection, ReadResponse, Receipt, Rejection, TokenId, Written,
 };
 
 /// The size of an ownership read. No bytes are expected, and one claim is enough to identify another writer.
@@ -118,8 +118,10 @@ impl Machine {
             Outcome::Redirected => self.on_redirect(&response, environment),
             Outcome::Refused(rejection) => match rejection.producer {
                 Some(producer) => self.on_append_rejected(batch, body_bytes, producer, &response, environment, out),
-                None if rejection.status == 413 => self.too_large(rejection, &response, body_bytes, environment),
-                None => self.on_rejection(rejection, token, &response, environment, out),
+                None if response.cause() == Some(Cause::TooLarge) => {
+                    self.too_large(rejection, &response, body_bytes, environment)
+                }
+                None => self.on_rejection(token, &response, environment, out),
             },
         }
     }
@@ -171,8 +173,9 @@ impl Machine {
         let mut gives_up = false;
         if let Some(in_flight) = &mut self.in_flight {
             in_flight.maybe_applied = true;
-            let has_stalled =
-                response.status == 0 && took_ms >= STALLED_MS && body_bytes > super::pace::BATCH_BYTES_FLOOR;
+            let has_stalled = response.cause() == Some(Cause::NoResponse)
+                && took_ms >= STALLED_MS
+                && body_bytes > super::pace::BATCH_BYTES_FLOOR;
             in_flight.stalled_attempts = if has_stalled { in_flight.stalled_attempts + 1 } else { 0 };
             gives_up = in_flight.stalled_attempts >= STALLED_ATTEMPTS_MAX;
         }

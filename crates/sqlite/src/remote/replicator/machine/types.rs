@@ -3,7 +3,8 @@
 use crate::formats::batch::Claim;
 use crate::local::engine::{Acknowledgement, ClaimWon, InFlightBatch, LogPosition, StopReason};
 use highwater_base::{Digest, Incarnation, Offset};
-use highwater_client::{Answer, HeadAnswer, ReadResponse, TokenId, Written};
+use highwater_client::code::{Code, Coded};
+use highwater_client::{Answer, Cause, HeadAnswer, ReadResponse, TokenId, Written};
 use std::io;
 
 /// Names one caller of `synced()`.
@@ -111,13 +112,13 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// The HTTP status, or 0 without a response.
-    pub(crate) fn status(&self) -> u16 {
+    /// Why the request failed, if it was sent and did.
+    pub(crate) fn cause(&self) -> Option<Cause> {
         match self {
-            Self::Head(head) => head.answer.status,
-            Self::Read(answer) => answer.status,
-            Self::Written { answer, .. } => answer.status,
-            Self::Local(_) => 0,
+            Self::Head(head) => head.answer.cause(),
+            Self::Read(answer) => answer.cause(),
+            Self::Written { answer, .. } => answer.cause(),
+            Self::Local(_) => None,
         }
     }
 }
@@ -217,17 +218,23 @@ impl Condition {
     /// The condition's name in the status.
     #[must_use]
     pub fn as_str(self) -> &'static str {
+        self.kind().name()
+    }
+}
+
+impl Coded for Condition {
+    fn kind(&self) -> Code {
         match self {
-            Self::Retrying => "retrying",
-            Self::Unauthorized => "unauthorized",
-            Self::Forbidden => "forbidden",
-            Self::PaymentRequired => "payment_required",
-            Self::RequestTooLarge => "request_too_large",
-            Self::Redirected => "redirected",
-            Self::WrongCluster => "wrong_cluster",
-            Self::NoServerIdentity => "no_server_identity",
-            Self::ProtocolMismatch => "protocol_mismatch",
-            Self::Rejected => "rejected",
+            Self::Retrying => Code::Retrying,
+            Self::Unauthorized => Code::Unauthorized,
+            Self::Forbidden => Code::Forbidden,
+            Self::PaymentRequired => Code::PaymentRequired,
+            Self::RequestTooLarge => Code::RequestTooLarge,
+            Self::Redirected => Code::Redirected,
+            Self::WrongCluster => Code::WrongCluster,
+            Self::NoServerIdentity => Code::NoServerIdentity,
+            Self::ProtocolMismatch => Code::ProtocolMismatch,
+            Self::Rejected => Code::Rejected,
         }
     }
 }

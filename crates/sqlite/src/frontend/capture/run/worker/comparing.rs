@@ -2,7 +2,6 @@
 
 use super::Worker;
 use crate::formats::first_page::is_other_database;
-use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::decide::evidence::Evidence;
 use crate::frontend::capture::decide::machine::{Obstacle, Outcome};
@@ -10,6 +9,7 @@ use crate::frontend::capture::decide::stray::{self, Verdict};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::source::{Ending, Source, Stray};
+use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -54,7 +54,7 @@ impl Worker {
     pub(super) fn take_image(&self, mirror: &Mirror, source: &Arc<Source>) -> Result<Image> {
         match mirror.compare(source) {
             Ok(Some(image)) => Ok(image),
-            Err(error) if !Code::NotADatabase.is(&error) => Err(error),
+            Err(error) if error.kind() != Code::NotADatabase => Err(error),
             _ => {
                 source.note_emptied();
                 Err(self.context.error(Code::FileReplaced, "no longer holds the database that was captured"))

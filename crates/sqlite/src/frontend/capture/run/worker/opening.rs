@@ -1,7 +1,6 @@
 //! Opens a database that has appeared while the application runs, and gives it a mirror.
 
 use super::Worker;
-use crate::frontend::capture::code::Code;
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::decide::machine::Outcome;
 use crate::frontend::capture::mirror::Mirror;
@@ -12,6 +11,7 @@ use crate::frontend::capture::run::succession;
 use crate::frontend::capture::source::{ReadError, Source};
 use crate::frontend::capture::start::rebuild::upload;
 use crate::sys::guard::lock;
+use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -28,7 +28,7 @@ impl Worker {
         // Nothing shows how a new file was written before it was found. A program that has locked it, and has then
         // written nothing throughout a comparison, may keep that lock for good.
         if let (Err(error), Some(source)) = (&mirror, &self.source)
-            && Code::ExclusiveLock.is(error)
+            && error.kind() == Code::ExclusiveLock
         {
             source.trust_lock_if_unwritten();
         }
@@ -69,10 +69,12 @@ impl Worker {
         }
         if !self.context.has_mirror()? {
             let uploaded = upload(&self.context, &self.url, &source);
-            if uploaded.as_ref().map_or_else(|error| Code::NotADatabase.is(error), |has_commit| !has_commit) {
+            if uploaded.as_ref().map_or_else(|error| error.kind() == Code::NotADatabase, |has_commit| !has_commit) {
                 source.note_emptied();
             }
-            if uploaded.as_ref().is_err_and(|error| Code::NotEmpty.is(error)) && self.find_renamed_predecessor()? {
+            if uploaded.as_ref().is_err_and(|error| error.kind() == Code::NotEmpty)
+                && self.find_renamed_predecessor()?
+            {
                 return self.make_mirror(is_awaited);
             }
             // A bind can fail after it has made the mirror.

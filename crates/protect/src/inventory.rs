@@ -10,6 +10,7 @@ use crate::tree::{Tree, Uncovered};
 use highwater_disk::OsDisk;
 use highwater_sqlite::bind::bound_to;
 use highwater_sqlite::capture::{self, StreamEnd};
+use highwater_sqlite::engine::status_page::CaptureStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -152,7 +153,7 @@ fn is_left_by_move(file: &Path) -> bool {
 }
 
 fn is_running(file: &Path) -> bool {
-    capture::status(file).is_ok_and(|status| status["running"] == true)
+    CaptureStatus::of(file).is_ok_and(|status| status.running)
 }
 
 /// The protected directories that these files belong to, each with its patterns.

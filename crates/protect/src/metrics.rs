@@ -8,7 +8,7 @@ use axum::Router;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
 use highwater_base::{Lock as _, Millis};
-use highwater_client::code::Code;
+use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::Condition;
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
@@ -83,7 +83,7 @@ struct Summary {
     pending_commits: u64,
     oldest_pending_s: f64,
     /// The number of databases with each condition.
-    conditions: BTreeMap<String, u64>,
+    conditions: BTreeMap<Code, u64>,
     first_problem: Option<String>,
 }
 
@@ -93,37 +93,33 @@ impl Summary {
         let mut summary = Self { databases: list.len(), asleep: view.asleep, ..Self::default() };
         (summary.files, summary.pending_files) = captures.files.as_ref().map(Running::counts).unwrap_or_default();
         if let Some(failure) = view.failure {
-            summary.add_condition(failure.code(), failure.to_string());
+            summary.add(Condition::of(&failure));
         } else if list.is_empty() && summary.files == 0 {
-            let Condition { code, message, .. } =
-                Condition::coded(Code::DatabaseMissing, "the directory has no database");
-            summary.add_condition(&code, message);
+            summary.add(Condition::coded(Code::DatabaseMissing, "the directory has no database"));
         }
         for database in list {
             let health = database.capture.health();
             summary.pending_commits += health.pending_commits;
             summary.oldest_pending_s = summary.oldest_pending_s.max(health.oldest_pending.as_secs_f64());
-            if let Some(Condition { code, message, .. }) = verdict::of_running(health) {
-                summary.add_condition(&code, format!("{}: {message}", database.name.file.display()));
+            if let Some(mut condition) = verdict::of_health(health) {
+                condition.message = format!("{}: {}", database.name.file.display(), condition.message);
+                summary.add(condition);
             }
         }
-        for Condition { code, message, .. } in
-            view.gap.into_iter().chain(captures.files.as_ref().and_then(Running::condition))
-        {
-            summary.add_condition(&code, message);
+        for condition in view.gap.into_iter().chain(captures.files.as_ref().and_then(Running::condition)) {
+            summary.add(condition);
         }
         if let Some(since) = *waits.open_since.locked() {
             let cause = summary.first_problem.take();
-            let Condition { code, message, .. } = Condition::of_open_gate(since, summary.pending_commits, cause);
-            summary.add_condition(&code, message);
+            summary.add(Condition::of_open_gate(since, summary.pending_commits, cause));
         }
         summary
     }
 
-    fn add_condition(&mut self, code: &str, problem: String) {
-        *self.conditions.entry(code.to_owned()).or_default() += 1;
+    fn add(&mut self, condition: Condition) {
+        *self.conditions.entry(condition.kind()).or_default() += 1;
         // A file's name must not begin a line of the response.
-        self.first_problem.get_or_insert_with(|| problem.replace(char::is_control, " "));
+        self.first_problem.get_or_insert_with(|| condition.message.replace(char::is_control, " "));
     }
 
     fn render(&self, waits: &Waits) -> String {

@@ -14,7 +14,7 @@ use highwater_client::{Nodes, Options};
 use highwater_protect::supervisor::{STOP_GRACE, Supervisor};
 use highwater_sqlite::bind::Bound;
 use highwater_sqlite::capture::Options as CaptureOptions;
-use highwater_sqlite::engine::{Engine, Layout, OpenOptions, Role, inspect};
+use highwater_sqlite::engine::{Engine, Inspection, Layout, OpenOptions, Role};
 use highwater_sqlite::handover::{self, PrepareOptions, Prepared};
 use highwater_sqlite::host::ADOPTING_VARIABLE;
 use highwater_sqlite::push::Pushed;
@@ -235,14 +235,14 @@ fn finish(arguments: &Arguments, file: &Path, client: ConnectOptions) -> Result<
     if arguments.adopt {
         adopt_if_changed(file)?;
     }
-    let status = inspect(&*disk(), file, true)?.status;
-    if !push::has_unsent(file, &status)? && !is_changed(&status) {
+    let status = Inspection::of(&*disk(), file, true)?.status;
+    if !push::has_unsent(file, &status)? && !status.has_foreign_write() {
         push::checkpoint(file, &status);
         return Ok(());
     }
     let timeout = Duration::from_secs(arguments.timeout_s);
     let sent = match push::send_all(file, Some(timeout), client, Some(Progress::new("sending"))) {
-        Err(error) if status["commits"]["pending"] == 0 && !is_changed(&status) => {
+        Err(error) if status.commits.pending == 0 && !status.has_foreign_write() => {
             push::warn_of_outbox(&error);
             return Ok(());
         }
@@ -257,15 +257,10 @@ fn finish(arguments: &Arguments, file: &Path, client: ConnectOptions) -> Result<
 }
 
 fn adopt_if_changed(file: &Path) -> Result<()> {
-    if is_changed(&inspect(&*disk(), file, true)?.status)
+    if Inspection::of(&*disk(), file, true)?.status.has_foreign_write()
         && let Some(commit) = repair::log_changes(file, false)?
     {
         eprintln!("highwater: adopted the changes as commit {commit}");
     }
     Ok(())
-}
-
-/// Whether a program without the extension has written the file.
-fn is_changed(status: &serde_json::Value) -> bool {
-    status["ownership"]["reason"] == "foreign_write"
 }

@@ -2,9 +2,10 @@
 
 use crate::exit::{self, Status};
 use anyhow::Result;
+use highwater_client::code::Code;
 use highwater_protect::files;
 use highwater_sqlite::capture::{key_flag, quoted};
-use highwater_sqlite::engine::inspect;
+use highwater_sqlite::engine::Inspection;
 use highwater_sqlite::push::Pushed;
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -34,22 +35,17 @@ fn wait(root: &Path, timeout: Option<Duration>, is_done: impl Fn(&files::Status)
         }
         if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
             let cause = status.condition.map(|it| format!(" ({it})")).unwrap_or_default();
-            return Err(exit::with(
-                Status::Later,
-                format!("synced_timeout: protect has not sent everything yet{cause}"),
-            ));
+            return Err(exit::coded(Code::SyncedTimeout, format!("protect has not sent everything yet{cause}")));
         }
         std::thread::sleep(POLL);
     }
 }
 
 pub(super) fn await_commits(root: &Path, mirror: &Path, timeout: Option<Duration>) -> Result<Pushed> {
-    let read = |field: &str| -> Result<u64> {
-        Ok(inspect(&*super::local::disk(), mirror, false)?.status["commits"][field].as_u64().unwrap_or(0))
-    };
-    let pushed =
-        Pushed { commits: read("pending")?, bytes: read("pending_bytes")?, lsn: read("logged")?, followed: false };
-    wait(root, timeout, |_| Ok(read("acknowledged")? >= pushed.lsn))?;
+    let read = || Inspection::of(&*super::local::disk(), mirror, false).map(|found| found.status.commits);
+    let before = read()?;
+    let pushed = Pushed { commits: before.pending, bytes: before.pending_bytes, lsn: before.logged, followed: false };
+    wait(root, timeout, |_| Ok(read()?.acknowledged >= pushed.lsn))?;
     Ok(pushed)
 }
 

@@ -5,7 +5,8 @@ use super::{captured, held_push};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
-use highwater_sqlite::engine::{Engine, OpenError, OpenOptions, inspect};
+use highwater_sqlite::engine::status_page::Status as DatabaseStatus;
+use highwater_sqlite::engine::{Engine, Inspection, OpenError, OpenOptions};
 use highwater_sqlite::push::{self, OutboxError, OutboxState, PushError, PushProgress, Pushed};
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::replicator::SyncedError;
@@ -97,13 +98,13 @@ fn is_reset(error: &PushError) -> bool {
 }
 
 /// The state of the outbox of a database with this status.
-pub fn outbox_state(file: &Path, status: &Value) -> Result<OutboxState> {
-    Ok(push::outbox_state(&*disk(), file, status["commits"]["logged"].as_u64().unwrap_or(0))?)
+pub fn outbox_state(file: &Path, status: &DatabaseStatus) -> Result<OutboxState> {
+    Ok(push::outbox_state(&*disk(), file, status.commits.logged)?)
 }
 
 /// Whether a database with this status may have unsent commits or outbox messages.
-pub fn has_unsent(file: &Path, status: &Value) -> Result<bool> {
-    Ok(status["commits"]["pending"] != 0 || outbox_state(file, status)? != OutboxState::Sent)
+pub fn has_unsent(file: &Path, status: &DatabaseStatus) -> Result<bool> {
+    Ok(status.commits.pending != 0 || outbox_state(file, status)? != OutboxState::Sent)
 }
 
 /// Sends the pending commits of `file` and then its outbox, within one timeout.
@@ -125,7 +126,8 @@ pub fn send_all(
     let started = Instant::now();
     let nodes = client.nodes.clone();
     // A killed process leaves more exact knowledge than recovery keeps. The push reports what cannot be read.
-    let state_before = inspect(&*disk(), file, false).ok().and_then(|read| outbox_state(file, &read.status).ok());
+    let state_before =
+        Inspection::of(&*disk(), file, false).ok().and_then(|read| outbox_state(file, &read.status).ok());
     let pushed = send_commits(file, timeout, client, progress)?;
     if state_before == Some(OutboxState::Sent) || push::outbox_state(&*disk(), file, pushed.lsn)? == OutboxState::Sent {
         return Ok(Sent { pushed, outbox_messages: 0, outbox_error: None });
@@ -153,8 +155,8 @@ pub fn warn_of_outbox(error: &anyhow::Error) {
 
 /// Writes the commits that a killed process left in the log into the file, where stock SQLite sees them. Sending does
 /// the same.
-pub fn checkpoint(file: &Path, status: &Value) {
-    if status["log"]["checkpoint_lag_bytes"] == 0 {
+pub fn checkpoint(file: &Path, status: &DatabaseStatus) {
+    if status.log.checkpoint_lag_bytes == 0 {
         return;
     }
     match Engine::attach(disk(), file, OpenOptions { sync_close_ms: 0, ..OpenOptions::default() }) {

@@ -9,6 +9,7 @@ use super::{captured, push};
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;
+use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::repair::{self};
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
@@ -80,8 +81,9 @@ fn log_rejoin(file: &Path, server: Option<&str>, client: &ConnectOptions) -> Res
         ),
         None => eprintln!("{} already follows its stream's current history", file.display()),
     }
-    for earlier in super::status::read(file)?.page()["lost"].as_array().into_iter().flatten() {
-        if let Some(path) = earlier["path"].as_str().filter(|_| earlier["reason"] == "history") {
+    for earlier in super::status::read(file)?.status.lost {
+        if earlier.kind() == Code::History {
+            let path = earlier.path.display();
             eprintln!(
                 "warning: another machine wrote first after a restore, so {path} may have commits that the stream lacks"
             );

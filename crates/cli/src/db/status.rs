@@ -7,20 +7,24 @@ use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_api::copies::CopyStatus;
 use highwater_protect::verdict;
-use highwater_sqlite::engine::{Engine, StatusRead, StopCode, inspect};
+use highwater_sqlite::engine::status_page::{CaptureStatus, Status as DatabaseStatus, WriterState};
+use highwater_sqlite::engine::{Engine, Inspection};
+use highwater_sqlite::outbox::state::OutboxStatus;
 use highwater_sqlite::push::OutboxState;
-use serde_json::Value;
+use serde::Serialize;
+use serde_json::{Value, json};
+use std::fmt::Display;
 use std::path::Path;
 
 /// Prints the status of `file` without changing anything.
 pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
     let disk = disk();
     if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
-        let capture = highwater_sqlite::capture::status(file).unwrap_or_default();
+        let capture = CaptureStatus::of(file).unwrap_or_default();
         let file = file.display();
-        if capture["running"] == true {
+        if capture.running {
             let condition =
-                capture["condition"].as_str().unwrap_or("capture is starting, or waits for it to be created");
+                capture.condition.as_deref().unwrap_or("capture is starting, or waits for it to be created");
             return Err(exit::with(Status::NotFound, format!("{file} is not replicated yet: {condition}")));
         }
         let message = format!(
@@ -29,13 +33,12 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
         return Err(exit::with(Status::NotFound, message));
     }
     let report = read(file)?;
-    let reason = report.unprotected_reason.clone();
     if json {
         output::json(&report.page())?
     } else {
         print(&report)?
     }
-    match reason {
+    match report.unprotected_reason {
         Some(reason) if check => {
             Err(exit::with(Status::Later, format!("{} is not protected: {reason}", file.display())))
         }
@@ -43,107 +46,99 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
     }
 }
 
-/// A database's status.
+/// A database's status with its verdict.
+#[derive(Serialize)]
 pub struct Report {
-    read: StatusRead,
-    /// No process has it open, and its last commits may have inserted outbox rows that `outbox` does not count.
-    outbox_unread: bool,
+    #[serde(flatten)]
+    pub status: DatabaseStatus,
+    protected: bool,
     /// Why a commit that is made now, or was made earlier, could not be restored.
     pub unprotected_reason: Option<String>,
+    age_ms: u64,
+    pub owner_lives: bool,
+    /// No process has the database open, and its last commits may have inserted rows that `outbox` does not count.
+    pub outbox_unread: bool,
 }
 
 pub fn read(file: &Path) -> Result<Report> {
-    let mut read = inspect(&*disk(), &captured::bound(file), true).context("cannot read the database's status")?;
+    let Inspection { mut status, age_ms, owner_lives, .. } =
+        Inspection::of(&*disk(), &captured::bound(file), true).context("cannot read the database's status")?;
+    let mut outbox_unread = false;
     if captured::is_captured(file) {
-        read.status["path"] = file.display().to_string().into();
-        let code = StopCode::ALL.into_iter().find(|code| read.status["ownership"]["reason"] == code.as_str());
-        if let Some(what) = code.and_then(highwater_sqlite::capture::describe_stop) {
-            read.status["ownership"]["text"] =
-                format!("{what}; the next start of capture continues, or names the choices").into();
-        }
-        read.status["capture"] = highwater_sqlite::capture::status(file)?;
-        return Report::new(read, false);
+        status.add_capture(file)?;
+    } else if !owner_lives {
+        outbox_unread = push::outbox_state(file, &status)? == OutboxState::Unread;
     }
-    let outbox_unread = !read.owner_lives && push::outbox_state(file, &read.status)? == OutboxState::Unread;
-    Report::new(read, outbox_unread)
+    let unprotected_reason = verdict::of_status(&status, owner_lives).map(|condition| condition.message);
+    Ok(Report {
+        status,
+        protected: unprotected_reason.is_none(),
+        unprotected_reason,
+        age_ms,
+        owner_lives,
+        outbox_unread,
+    })
 }
 
 impl Report {
-    fn new(read: StatusRead, outbox_unread: bool) -> Result<Self> {
-        let unprotected_reason = verdict::of_published(&read).context("cannot read the database's status")?;
-        Ok(Self { read, outbox_unread, unprotected_reason })
-    }
-
-    /// The published status page, plus the verdict, its age and whether its process is still running.
-    pub fn page(self) -> Value {
-        let reason = self.unprotected_reason;
-        let mut page = self.read.status;
-        if let Some(object) = page.as_object_mut() {
-            object.insert("protected".to_owned(), reason.is_none().into());
-            object.insert("unprotected_reason".to_owned(), reason.into());
-            object.insert("age_ms".to_owned(), self.read.age_ms.into());
-            object.insert("owner_lives".to_owned(), self.read.owner_lives.into());
-            object.insert("outbox_unread".to_owned(), self.outbox_unread.into());
-        }
-        page
+    pub fn page(&self) -> Value {
+        json!(self)
     }
 }
 
+fn or_dash(value: Option<impl Display>) -> String {
+    value.map_or("-".to_owned(), |value| value.to_string())
+}
+
 fn print(report: &Report) -> Result<()> {
-    let Report { read, outbox_unread, .. } = report;
-    let at = |pointer: &str| match read.status.pointer(pointer) {
-        None | Some(Value::Null) => "-".to_owned(),
-        Some(Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
+    let status = &report.status;
+    let DatabaseStatus { commits, replication, ownership, snapshot, .. } = status;
+    let ago = |ms: u64| format!("{:.1} s ago", ms as f64 / 1000.0);
+    let process = match (report.owner_lives, status.pid.unwrap_or(0)) {
+        (true, pid) => format!("open in {pid}"),
+        (false, 0) => "not open".to_owned(),
+        (false, pid) => format!("not open; last in {pid}"),
     };
-    let state = if read.owner_lives { "open in" } else { "not open; last in" };
-    let pending = read.status.pointer("/commits/pending_bytes").and_then(Value::as_u64).unwrap_or(0);
-    let lost = read.status["lost"].as_array().into_iter().flatten().filter_map(|file| file["path"].as_str());
-    let lost = Vec::from_iter(lost).join(", ");
+    let lost = Vec::from_iter(status.lost.iter().map(|file| file.path.to_string_lossy())).join(", ");
     let mut rows = vec![
         (
             "verdict",
-            report.unprotected_reason.clone().map_or("protected".into(), |why| format!("not protected: {why}")),
+            report.unprotected_reason.as_ref().map_or("protected".into(), |why| format!("not protected: {why}")),
         ),
-        ("path", at("/path")),
-        ("stream", at("/url")),
-        (
-            "process",
-            if read.pid == 0 && !read.owner_lives { "not open".into() } else { format!("{state} {}", read.pid) },
-        ),
-        ("published", format!("{:.1} s ago", read.age_ms as f64 / 1000.0)),
+        ("path", status.path.clone()),
+        ("stream", status.url.clone()),
+        ("process", process),
+        ("published", ago(report.age_ms)),
         // The JSON calls the writer `owner`, and repeats this state as `role`.
-        ("state", at("/ownership/state").replace("owner", "writer")),
-        ("standby", if read.status["standby"] == true { "yes" } else { "no" }.into()),
-        ("role", at("/configured_role")),
-        ("writer", if read.status["vacant"] == true { "none".into() } else { at("/writer") }),
-        ("takeovers", at("/takeovers")),
-        (
-            "last contact",
-            read.status["contact_age_ms"].as_f64().map_or("-".into(), |ms| format!("{:.1} s ago", ms / 1000.0)),
-        ),
-        ("epoch", at("/epoch")),
-        ("commits logged", at("/commits/logged")),
-        ("commits acknowledged", at("/commits/acknowledged")),
-        ("commits pending", format!("{} ({})", at("/commits/pending"), output::bytes(pending))),
-        ("condition", at("/replication/condition")),
-        ("last error", at("/replication/last_error")),
-        ("disk error", at("/disk_error")),
-        ("retention", super::times::show_window(read.status["retention_ms"].as_u64())),
-        ("snapshot commit", at("/snapshot/commit")),
-        ("snapshot error", at("/snapshot/last_error")),
-        ("reason", at("/ownership/reason")),
-        ("explanation", at("/ownership/text")),
+        ("state", if ownership.state == WriterState::Owner { "writer".into() } else { ownership.state.to_string() }),
+        ("standby", if status.standby { "yes" } else { "no" }.into()),
+        ("role", crate::manage::text(&status.configured_role)),
+        ("writer", if status.vacant { "none".into() } else { or_dash(status.writer.as_ref()) }),
+        ("takeovers", status.takeovers.to_string()),
+        ("last contact", or_dash(status.contact_age_ms.map(ago))),
+        ("epoch", status.epoch.to_string()),
+        ("commits logged", commits.logged.to_string()),
+        ("commits acknowledged", commits.acknowledged.to_string()),
+        ("commits pending", format!("{} ({})", commits.pending, output::bytes(commits.pending_bytes))),
+        ("condition", or_dash(replication.condition)),
+        ("last error", or_dash(replication.last_error.as_ref())),
+        ("disk error", or_dash(status.disk_error.as_ref())),
+        ("retention", super::times::show_window(status.retention_ms)),
+        ("snapshot commit", or_dash(snapshot.as_ref().map(|snapshot| snapshot.commit))),
+        ("snapshot error", or_dash(snapshot.as_ref().and_then(|snapshot| snapshot.last_error.as_ref()))),
+        ("reason", or_dash(ownership.reason)),
+        ("explanation", or_dash(ownership.text.as_ref())),
         ("lost commits in", if lost.is_empty() { "-".into() } else { lost }),
     ];
-    if let Some(is_running) = read.status["capture"]["running"].as_bool() {
-        rows.push(("capture", if is_running { "running" } else { "not running" }.into()));
-        rows.push(("capture condition", at("/capture/condition")));
+    if let Some(capture) = &status.capture {
+        rows.push(("capture", if capture.running { "running" } else { "not running" }.into()));
+        rows.push(("capture condition", or_dash(capture.condition.as_ref())));
     }
-    let copies: Vec<CopyStatus> = serde_json::from_value(read.status["copies"].clone()).unwrap_or_default();
-    rows.extend(copies.iter().map(|copy| ("copy", describe_copy(copy))));
-    rows.extend(outbox_rows(&read.status["outbox"]));
-    if *outbox_unread {
+    rows.extend(status.copies.iter().map(|copy| ("copy", describe_copy(copy))));
+    if let Some(outbox) = &status.outbox {
+        rows.extend(outbox_rows(outbox));
+    }
+    if report.outbox_unread {
         rows.push(("outbox unread", "the last commits may hold messages; `highwater db push` sends them".to_owned()));
     }
     output::table(&rows)
@@ -161,23 +156,23 @@ pub fn describe_copy(copy: &CopyStatus) -> String {
     format!("{} ({}): commit {}, {state}{error}", copy.host, crate::manage::text(&copy.role), copy.commit)
 }
 
-/// A summary, and a row for each queue whose messages are held. Nothing for a database without an outbox.
-fn outbox_rows(outbox: &Value) -> Vec<(&'static str, String)> {
-    let Some(queues) = outbox["queues"].as_array() else { return Vec::new() };
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let pending = |counts: &Value| match counts["oldest_age_ms"].as_u64() {
-        Some(age_ms) => format!("{} pending, the oldest for {} s", counts["pending"], age_ms / 1_000),
-        None => "0 pending".to_owned(),
-    };
-    let off = "; off on this branch until SELECT highwater_enable_outbox()";
-    let mut rows = vec![("outbox", pending(outbox) + if outbox["enabled"] == false { off } else { "" })];
-    if outbox["last_error"].is_string() {
-        rows.push(("outbox error", text(&outbox["last_error"])));
+/// A summary, and a row for each queue whose messages are held.
+fn outbox_rows(outbox: &OutboxStatus) -> Vec<(&'static str, String)> {
+    let pending = |count: u64, age_ms: u64| format!("{count} pending, the oldest for {} s", age_ms / 1_000);
+    let mut summary = outbox.oldest_age_ms.map_or("0 pending".to_owned(), |age_ms| pending(outbox.pending, age_ms));
+    if !outbox.enabled {
+        summary += "; off on this branch until SELECT highwater_enable_outbox()";
     }
-    for queue in queues.iter().filter(|queue| queue["condition"].is_string()) {
-        let cause = format!("{}: {}", text(&queue["condition"]), text(&queue["last_error"]));
-        let held = format!("{}: {}, from row {}", text(&queue["queue"]), pending(queue), queue["oldest_id"]);
-        rows.push(("outbox held", format!("{held} ({cause})")));
+    let mut rows = vec![("outbox", summary)];
+    if let Some(error) = &outbox.last_error {
+        rows.push(("outbox error", error.clone()));
+    }
+    for queue in &outbox.queues {
+        if let (Some(condition), Some(error)) = (&queue.condition, &queue.last_error) {
+            let held = pending(queue.pending, queue.oldest_age_ms);
+            let text = format!("{}: {held}, from row {} ({condition}: {error})", queue.queue, queue.oldest_id);
+            rows.push(("outbox held", text));
+        }
     }
     rows
 }

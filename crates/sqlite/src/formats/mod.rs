@@ -3,6 +3,7 @@
 //! - `record`: the pages that one commit changed
 //! - `batch`: records as one append carries them
 //! - `meta`: the binding, and how far the log is checkpointed and replicated
+//! - `snapshot_state`: the result of the last snapshot
 //! - `layout`: the paths of those files
 //! - `types`: what the formats and the engine share
 //! - `wal_format`: SQLite's `-wal` file
@@ -17,5 +18,6 @@ pub(crate) mod layout;
 pub mod meta;
 pub mod record;
 pub(crate) mod reserved;
+pub(crate) mod snapshot_state;
 pub(crate) mod types;
 pub mod wal_format;

@@ -10,7 +10,7 @@ use crate::output;
 use anyhow::Result;
 use highwater_base::Lock as _;
 use highwater_client::{Nodes, Options};
-use highwater_sqlite::engine::inspect;
+use highwater_sqlite::engine::Inspection;
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
 use std::collections::VecDeque;
@@ -83,12 +83,12 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
 /// Returns `None`, without a request, if nothing is pending.
 fn push_one(file: &Path, timeout: Option<Duration>, nodes: Option<&Nodes>) -> Result<Option<Sent>> {
     if captured::is_captured(file) {
-        let page = status::read(file)?.page();
-        if page["commits"]["pending"] == 0 && page["capture"]["condition"].is_null() {
+        let status = status::read(file)?.status;
+        if status.commits.pending == 0 && status.capture.is_none_or(|capture| capture.condition.is_none()) {
             return Ok(None);
         }
     } else {
-        let status = inspect(&*disk(), file, false)?.status;
+        let status = Inspection::of(&*disk(), file, false)?.status;
         if !push::has_unsent(file, &status)? {
             push::checkpoint(file, &status);
             return Ok(None);

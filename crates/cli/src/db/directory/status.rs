@@ -1,12 +1,14 @@
 //! `highwater db status` for a directory.
 
 use super::{error_json, inventory};
-use crate::db::status;
+use crate::db::status::{self, Report};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
+use highwater_client::code::Code;
 use highwater_protect::inventory::Inventory;
 use highwater_protect::{Uncovered, verdict};
+use highwater_sqlite::engine::status_page::CaptureStatus;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -17,34 +19,46 @@ const ENTRIES_MAX: usize = 10_000;
 /// One database.
 struct Row {
     file: PathBuf,
-    page: Value,
-    unprotected_reason: Option<String>,
-    is_unreadable: bool,
+    state: State,
+}
+
+enum State {
+    Replicated(Box<Report>),
+    /// Capture is running, but has no mirror yet. Its condition says why.
+    BeforeUpload(CaptureStatus),
+    Unreadable(anyhow::Error),
 }
 
 impl Row {
     fn of(file: &Path) -> Self {
-        let file = file.to_owned();
-        match status::read(&file) {
-            Ok(report) => {
-                let unprotected_reason = report.unprotected_reason.clone();
-                Self { file, page: report.page(), unprotected_reason, is_unreadable: false }
-            }
-            Err(error) => {
-                let page = error_json(&file, &error);
-                Self { file, page, unprotected_reason: Some(format!("{error:#}")), is_unreadable: true }
-            }
-        }
+        let state = status::read(file).map_or_else(State::Unreadable, |report| State::Replicated(report.into()));
+        Self { file: file.to_owned(), state }
     }
 
     /// `None` unless capture is running for the file.
     fn before_upload(file: &Path) -> Option<Self> {
-        let mut capture = highwater_sqlite::capture::status(file).ok().filter(|capture| capture["running"] == true)?;
-        let reason = capture["condition"].as_str().unwrap_or("its first upload has not begun").to_owned();
-        capture["condition"] = reason.as_str().into();
-        let path = file.display().to_string();
-        let page = json!({ "path": path, "protected": false, "unprotected_reason": reason, "capture": capture });
-        Some(Self { file: file.to_owned(), page, unprotected_reason: Some(reason), is_unreadable: false })
+        let mut capture = CaptureStatus::of(file).ok().filter(|capture| capture.running)?;
+        capture.condition.get_or_insert_with(|| "its first upload has not begun".to_owned());
+        Some(Self { file: file.to_owned(), state: State::BeforeUpload(capture) })
+    }
+
+    fn unprotected_reason(&self) -> Option<String> {
+        match &self.state {
+            State::Replicated(report) => report.unprotected_reason.clone(),
+            State::BeforeUpload(capture) => capture.condition.clone(),
+            State::Unreadable(error) => Some(format!("{error:#}")),
+        }
+    }
+
+    fn page(&self) -> Value {
+        match &self.state {
+            State::Replicated(report) => report.page(),
+            State::BeforeUpload(capture) => {
+                let path = self.file.display().to_string();
+                json!({ "path": path, "protected": false, "unprotected_reason": capture.condition, "capture": capture })
+            }
+            State::Unreadable(error) => error_json(&self.file, error),
+        }
     }
 }
 
@@ -64,7 +78,7 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
     if json {
         let entry = |(path, reason): &(&Path, Uncovered)| json!({ "path": path.display().to_string(), "reason": reason, "fails_check": inventory.gaps.contains(*path) });
         output::json(&json!({
-            "databases": Vec::from_iter(rows.iter().map(|row| &row.page)),
+            "databases": Vec::from_iter(rows.iter().map(Row::page)),
             "files": inventory.files,
             "protected": reason.is_none(),
             "unprotected_reason": reason,
@@ -82,7 +96,7 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
         }
         print_uncovered(&uncovered);
     }
-    match (rows.iter().filter(|row| row.is_unreadable).count(), reason) {
+    match (rows.iter().filter(|row| matches!(row.state, State::Unreadable(_))).count(), reason) {
         (0, Some(reason)) if check => Err(exit::with(Status::Later, reason)),
         (0, _) => Ok(()),
         (failed, _) => Err(exit::with(Status::Failed, format!("cannot read the status of {failed} database(s)"))),
@@ -90,7 +104,7 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
 }
 
 fn unprotected_reason(rows: &[Row], inventory: &Inventory) -> Option<String> {
-    let unprotected = Vec::from_iter(rows.iter().filter_map(|row| Some((&row.file, row.unprotected_reason.as_ref()?))));
+    let unprotected = Vec::from_iter(rows.iter().filter_map(|row| Some((&row.file, row.unprotected_reason()?))));
     if let Some((file, reason)) = unprotected.first() {
         let (count, all) = (unprotected.len(), rows.len());
         return Some(format!("{count} of {all} database(s) are not protected, such as {}: {reason}", file.display()));
@@ -105,18 +119,24 @@ fn unprotected_reason(rows: &[Row], inventory: &Inventory) -> Option<String> {
 fn print_databases(rows: &[Row]) -> Result<()> {
     let mut lines = Vec::new();
     let mut troubled = 0;
-    for Row { page, .. } in rows {
-        let problems = problems(page);
-        troubled += usize::from(!problems.is_empty());
-        let state = if problems.is_empty() {
-            format!("sent up to commit {}", page["commits"]["logged"])
-        } else {
-            problems.join("; ")
+    for row in rows {
+        let State::Replicated(report) = &row.state else {
+            troubled += 1;
+            lines.push((row.file.display().to_string(), row.unprotected_reason().unwrap_or_default()));
+            continue;
         };
-        let writer = page["writer"].as_str().map(|host| format!("; the writer is {host}")).unwrap_or_default();
-        lines.push((page["path"].as_str().unwrap_or_default(), state + &writer));
+        let mut parts = problems(report);
+        if parts.is_empty() {
+            parts.push(format!("sent up to commit {}", report.status.commits.logged));
+        } else {
+            troubled += 1;
+        }
+        if let Some(host) = &report.status.writer {
+            parts.push(format!("the writer is {host}"));
+        }
+        lines.push((report.status.path.clone(), parts.join("; ")));
     }
-    output::table(&lines)?;
+    output::table(&Vec::from_iter(lines.iter().map(|(path, state)| (path.as_str(), state.clone()))))?;
     println!("{} database(s), {troubled} with unsent work or an error", rows.len());
     Ok(())
 }
@@ -145,34 +165,38 @@ fn print_uncovered(uncovered: &[(&Path, Uncovered)]) {
 }
 
 /// What a status shows as unsent or wrong.
-fn problems(page: &Value) -> Vec<String> {
+fn problems(report: &Report) -> Vec<String> {
+    let status = &report.status;
     let mut problems = Vec::new();
-    if let Some(commits @ 1..) = page["commits"]["pending"].as_u64() {
-        problems.push(format!("{commits} commit(s) pending"));
-        problems.extend(page["replication"]["condition"].as_str().map(str::to_owned));
-    }
-    if let Some(condition @ ("stale" | "wrong_cluster")) = page["replication"]["condition"].as_str()
-        && problems.is_empty()
+    if status.commits.pending > 0 {
+        problems.push(format!("{} commit(s) pending", status.commits.pending));
+        problems.extend(status.replication.condition.map(|code| code.to_string()));
+    } else if let Some(code @ (Code::Stale | Code::WrongCluster)) = status.replication.condition {
+        problems.push(format!("{code}: the file no longer follows its stream"));
+    } else if status.standby
+        && report.owner_lives
+        && let Some(error) = &status.replication.last_error
     {
-        problems.push(format!("{condition}: the file no longer follows its stream"));
+        problems.push(format!("cannot follow: {error}"));
     }
-    if page["standby"] == true && page["owner_lives"] == true && problems.is_empty() {
-        problems.extend(page["replication"]["last_error"].as_str().map(|error| format!("cannot follow: {error}")));
+    if let Some(outbox) = &status.outbox
+        && outbox.enabled
+        && outbox.pending > 0
+    {
+        problems.push(format!("{} outbox message(s) pending", outbox.pending));
+        problems.extend(outbox.queues.iter().find_map(|queue| queue.condition.clone()));
     }
-    if let Some(messages @ 1..) = page["outbox"]["pending"].as_u64().filter(|_| page["outbox"]["enabled"] == true) {
-        problems.push(format!("{messages} outbox message(s) pending"));
-        let queues = page["outbox"]["queues"].as_array().into_iter().flatten();
-        problems.extend(queues.filter_map(|queue| queue["condition"].as_str()).take(1).map(str::to_owned));
-    }
-    if page["outbox_unread"] == true {
+    if report.outbox_unread {
         problems.push("outbox not read since the last commits".to_owned());
     }
-    problems.extend(page["ownership"]["reason"].as_str().map(|reason| format!("stopped: {reason}")));
-    if let Some(lost) = page["lost"].as_array().filter(|lost| !lost.is_empty()) {
-        problems.push(format!("{} file(s) in lost/", lost.len()));
+    if let Some(reason) = status.ownership.reason {
+        problems.push(format!("stopped: {reason}"));
     }
-    for error in [&page["outbox"]["last_error"], &page["disk_error"], &page["capture"]["condition"], &page["error"]] {
-        problems.extend(error.as_str().map(str::to_owned));
+    if !status.lost.is_empty() {
+        problems.push(format!("{} file(s) in lost/", status.lost.len()));
     }
+    problems.extend(status.outbox.as_ref().and_then(|outbox| outbox.last_error.clone()));
+    problems.extend(status.disk_error.clone());
+    problems.extend(status.capture.as_ref().and_then(|capture| capture.condition.clone()));
     problems
 }

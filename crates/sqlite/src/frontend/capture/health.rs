@@ -1,5 +1,6 @@
-//! What a running capture tells monitoring.
+//! The part of a database's status that decides whether the database is protected.
 
+use crate::local::engine::status_page::{CaptureStatus, Status};
 use highwater_client::code::{Code, Coded};
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -57,7 +58,8 @@ impl Coded for Condition {
     }
 }
 
-/// The state of a running capture.
+/// A running capture has this in memory, so that `/healthz` and the metrics read no file. Other processes derive it from
+/// the published status.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Health {
@@ -75,6 +77,56 @@ pub struct Health {
     pub acknowledged_commit: u64,
     /// The application has yet to create the database.
     pub is_missing: bool,
+    /// The extension has bound a new database, which has no commit that a restore could lack.
+    pub(super) is_unwritten: bool,
+}
+
+impl Health {
+    /// `is_open` says whether a running process has the database open.
+    #[must_use]
+    pub fn of(status: &Status, is_open: bool) -> Self {
+        let cause = trouble(status, is_open);
+        Self {
+            condition: cause.as_ref().map(|cause| cause.message.clone()),
+            cause,
+            pending_commits: status.commits.pending,
+            pending_bytes: status.commits.pending_bytes,
+            acknowledged_commit: status.commits.acknowledged,
+            is_unwritten: status.capture.is_none() && status.commits.acknowledged == 0 && status.commits.pending == 0,
+            ..Self::default()
+        }
+    }
+
+    /// Whether the stream has the database's first commit, or the database needs none.
+    #[must_use]
+    pub fn is_restorable(&self) -> bool {
+        self.acknowledged_commit > 0 || self.is_unwritten
+    }
+}
+
+/// The first reason in a status why commits do not reach the stream.
+fn trouble(status: &Status, is_open: bool) -> Option<Condition> {
+    if let Some(reason) = status.ownership.reason {
+        return Some(Condition::verbatim(reason, format!("stopped: {reason}")));
+    }
+    if let Some(CaptureStatus { running: false, .. }) = status.capture {
+        return Some(Condition::verbatim(Code::NotCaptured, "capture is not running".to_owned()));
+    }
+    let capture_condition = status.capture.as_ref().and_then(|capture| capture.condition.as_ref());
+    if let Some(message) = capture_condition.or(status.disk_error.as_ref()) {
+        return Some(Condition::verbatim(Code::of_message(message), message.clone()));
+    }
+    if !is_open {
+        let pending = status.commits.pending;
+        let message = format!("{pending} commit(s) are unsent, and no process is sending them");
+        return if pending > 0 { Some(Condition::verbatim(Code::Stalled, message)) } else { None };
+    }
+    match (status.replication.condition, &status.replication.last_error) {
+        (Some(code), Some(error)) => Some(Condition::coded(code, error)),
+        (Some(code), None) => Some(Condition::verbatim(code, code.to_string())),
+        (None, Some(error)) => Some(Condition::verbatim(Code::Local, error.clone())),
+        (None, None) => None,
+    }
 }
 
 /// When the pending commits were logged. Each entry has the last commit of an interval, and when that began.

@@ -28,6 +28,7 @@ mod run;
 mod setup;
 mod source;
 mod start;
+mod status;
 mod stream_end;
 mod writer;
 
@@ -46,7 +47,7 @@ pub use folder::{UnusedFolder, is_captures_name};
 pub use health::{Condition, Health};
 pub use mirror::history::recode_history;
 pub use offline::{
-    awaits_first_upload, differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of, status,
+    awaits_first_upload, differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of,
 };
 pub use pending::PendingStart;
 pub use retention::Retention;
@@ -56,5 +57,6 @@ pub use setup::{ClaimGuard, FileGuard, ReplacementGuard, Setup, Usage};
 pub use source::read_published;
 pub use start::Started;
 pub use start::stream::holds_database;
+pub use status::status;
 pub use stream_end::StreamEnd;
 pub use writer::{WriterRecord, WriterStream};

@@ -24,7 +24,6 @@ use crate::local::engine::{Layout, OpenError, Role};
 use crate::remote::replicator::StreamError;
 use highwater_client::StreamUrl;
 use highwater_client::code::Code;
-use serde_json::{Value, json};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -53,23 +52,6 @@ pub fn awaits_first_upload(file: &Path) -> bool {
 #[must_use]
 pub fn source_of(mirror: &Path) -> Option<PathBuf> {
     captured_by(mirror).map(Path::to_owned)
-}
-
-/// The `capture` field of the status.
-/// # Errors
-/// The state cannot be read.
-pub fn status(file: &Path) -> Result<Value> {
-    let context = Context::new(file, Options::default());
-    let state = State::load(&context)?;
-    let is_running = context.is_running();
-    let uncaptured = (!is_running && !state.is_source_unchanged(&context)).then_some(
-        "not_captured: capture is not running, and the file may have newer commits; `highwater db push` sends them",
-    );
-    let condition = state.condition.as_deref().or(uncaptured);
-    Ok(json!({
-        "running": is_running, "condition": condition, "mirror": context.mirror.database.display().to_string(),
-        "gate_open_since_ms": super::run::open_gate::read_mark(&context).filter(|_| is_running),
-    }))
 }
 
 /// What to say instead of the extension's advice, if `mirror` is one and its stream does not continue it.

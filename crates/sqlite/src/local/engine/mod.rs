@@ -30,6 +30,8 @@ pub(crate) mod shared_file;
 pub(crate) mod standby;
 mod state;
 mod status;
+#[doc(hidden)]
+pub mod status_page;
 #[cfg(test)]
 mod tests;
 pub(crate) mod timer;
@@ -41,6 +43,8 @@ pub use crate::formats::types::*;
 pub use delta::decode as decode_delta;
 pub use error::OpenError;
 pub(crate) use error::about_mirror;
+#[doc(hidden)]
+pub use inspect::Inspection;
 pub use inspect::{StatusRead, has_foreign_write, inspect, read_status};
 pub use integrity::decode_checksum_cache;
 pub use role::Role;

@@ -4,10 +4,11 @@ use super::checked::CheckedFile;
 use super::file_locks::Locks;
 use super::pages::Change;
 use super::recent::RecentPages;
+use super::status_page::ReplicatorStatus;
 use crate::formats::layout::Layout;
 use crate::formats::meta::Meta;
 use crate::formats::record::Decoder;
-use crate::formats::types::{Binding, LogPosition, StatusSource, StopReason};
+use crate::formats::types::{Binding, LogPosition, StopReason};
 use crate::local::log::{Log, SEGMENT_BYTES};
 use crate::local::shared::Shared;
 use highwater_base::Millis;
@@ -110,7 +111,7 @@ pub(super) struct CommitState {
 /// When the status page is next published. The timer's period is the rate limit.
 #[derive(Default)]
 pub(super) struct PublishSchedule {
-    pub(super) source: Option<StatusSource>,
+    pub(super) source: Option<Arc<dyn Fn() -> ReplicatorStatus + Send + Sync>>,
     /// Ticks until the page is due.
     pub(super) due_in: Option<u8>,
 }

@@ -1,12 +1,13 @@
 //! Builds the status page, a JSON document, and publishes it in `status.json` for other processes to read.
 
-use super::inspect::{WRITE_FAILED, lack_of_space, page};
-use super::{Engine, Role, StatusParts, StatusSource, StopCode, StopReason, Synchronous};
+use super::inspect::{WRITE_FAILED, from_files, lack_of_space};
+use super::status_page::{Ownership, ReplicatorStatus, Status, WriterState};
+use super::{Engine, Role, StatusSource, StopCode, StopReason, Synchronous};
 use crate::local::shared::{Lock, Word};
 use crate::sys::guard::lock;
 use highwater_base::Millis;
 use highwater_disk::OpenMode;
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -24,56 +25,63 @@ pub(crate) fn wall() -> Millis {
 impl Engine {
     /// Sets where the replicator's part of the status page comes from. It is called without a lock of the engine.
     pub fn set_status_source(&self, source: StatusSource) {
-        lock(&self.status).source = Some(source);
+        self.set_replicator_status(move || source().into());
+    }
+
+    pub(crate) fn set_replicator_status(&self, source: impl Fn() -> ReplicatorStatus + Send + Sync + 'static) {
+        lock(&self.status).source = Some(Arc::new(source));
         self.status_changed();
     }
 
     /// The status page.
     #[must_use]
     pub fn status(&self) -> Value {
-        let source: Option<StatusSource> = lock(&self.status).source.as_ref().map(Arc::clone);
-        let mut parts = source.map_or_else(StatusParts::default, |source| source());
-        match self.corruption().or_else(|| self.stop_reason()) {
-            Some(StopReason { code: StopCode::Closed, .. }) => {
-                parts.ownership = json!({ "state": "closed", "reason": null, "text": null })
-            }
-            Some(StopReason { code, text }) => {
-                parts.ownership = json!({ "state": "stopped", "reason": code.as_str(), "text": text })
-            }
-            None => {}
-        }
+        self.current_status().to_json()
+    }
+
+    fn current_status(&self) -> Status {
+        let source = lock(&self.status).source.clone();
+        let replicator = source.map(|source| source()).unwrap_or_default();
+        let stop = self.corruption().or_else(|| self.stop_reason());
         // In this order, so that no more is acknowledged than logged.
         let meta = self.meta().clone();
         let last = self.log.confirmed();
-        let mut page = page(&*self.disk, &self.layout, &meta, (last.lsn, last.position), parts);
-        if self.shared.get(Word::DiskFull) != 0 {
-            page["disk_error"] = WRITE_FAILED.into();
+        let mut status = from_files(&*self.disk, &self.layout, &meta, (last.lsn, last.position), replicator);
+        match stop {
+            Some(StopReason { code: StopCode::Closed, .. }) => {
+                status.ownership = Ownership::in_state(WriterState::Closed)
+            }
+            Some(reason) => status.ownership = reason.into(),
+            None => {}
         }
-        page["takeovers"] = self.shared.get(Word::Takeovers).into();
-        page["depositions"] = self.depositions().into();
+        if self.shared.get(Word::DiskFull) != 0 {
+            status.disk_error = Some(WRITE_FAILED.to_owned());
+        }
+        status.takeovers = self.shared.get(Word::Takeovers);
+        status.depositions = self.depositions();
         if self.is_standby() && meta.stop.is_none() {
-            // Also in the middle of applying commits.
-            page["standby"] = true.into();
-            page["vacant"] = self.is_vacant().into();
+            // The files alone do not show a standby that is in the middle of applying commits.
+            status.standby = true;
+            status.vacant = self.is_vacant();
             if let contact_at @ 1.. = self.shared.get(Word::ContactAt)
                 && self.role() != Role::Single
             {
-                page["contact_age_ms"] = wall().since(Millis(contact_at)).into();
+                status.contact_age_ms = Some(wall().since(Millis(contact_at)));
             }
         }
-        page["processes"] = self.shared.processes().into();
-        page["commits"]["max_pending_bytes"] = self.max_pending_bytes().into();
-        page["commits"]["pending_bytes"] =
-            (last.position.since(meta.acknowledged) - self.compression_gain(&meta, last.position)).into();
-        page["log"]["bytes"] = self.log.bytes().into();
-        page["log"]["unsynced_bytes"] = last.position.since(self.log.synced()).into();
-        page["log"]["synchronous"] = json!(match self.synchronous() {
+        status.processes = Some(self.shared.processes() as u64);
+        status.commits.max_pending_bytes = self.max_pending_bytes();
+        status.commits.pending_bytes -= self.compression_gain(&meta, last.position);
+        status.log.bytes = self.log.bytes();
+        status.log.unsynced_bytes = last.position.since(self.log.synced());
+        let synchronous = match self.synchronous() {
             Synchronous::Off => "off",
             // SQLite's default may be FULL, which no PRAGMA reports.
             Synchronous::Normal if !self.commits_synced.load(Ordering::Acquire) => "normal",
             Synchronous::Normal | Synchronous::Full => "full",
-        });
-        page
+        };
+        status.log.synchronous = synchronous.to_owned();
+        status
     }
 
     /// The field `disk_error` of the status page.
@@ -123,10 +131,8 @@ impl Engine {
     /// Any I/O error.
     pub fn publish_status(&self, at: Millis) -> io::Result<()> {
         let _publishing = self.shared.lock(Lock::Status);
-        let mut page = self.status();
-        page["pid"] = json!(std::process::id());
-        page["published_ms"] = json!(at.0);
-        let bytes = serde_json::to_vec(&page)?;
+        let status = Status { pid: Some(std::process::id()), published_ms: Some(at.0), ..self.current_status() };
+        let bytes = serde_json::to_vec(&status.to_json())?;
         match self.replace_status(&bytes) {
             Err(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) => {
                 self.overwrite_status(bytes)

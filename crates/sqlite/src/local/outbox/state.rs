@@ -5,7 +5,6 @@
 use super::machine::{Backlog, Machine};
 use highwater_disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 use std::borrow::Cow;
 use std::io;
 use std::path::Path;
@@ -60,25 +59,57 @@ pub(crate) fn read(disk: &dyn Disk, path: &Path, source: &str) -> Option<Machine
 }
 
 /// The `outbox` field of the status.
-pub(crate) fn status(machine: &Machine, now_ms: u64) -> Value {
-    let age_ms = |backlog: &Backlog| now_ms.saturating_sub(backlog.first.created_at.saturating_mul(1_000));
-    let backlogs = machine.backlogs();
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct OutboxStatus {
+    /// Whether rows are sent. A branch begins with its outbox off.
+    pub enabled: bool,
+    /// The unsent rows of all queues.
+    pub pending: u64,
+    /// The age of the oldest unsent row.
+    pub oldest_age_ms: Option<u64>,
+    /// Why the table cannot be used.
+    pub last_error: Option<String>,
+    /// The queues that have unsent rows.
+    pub queues: Vec<QueueStatus>,
+}
+
+/// The unsent rows of one queue.
+#[derive(Debug, Clone, Serialize)]
+#[non_exhaustive]
+pub struct QueueStatus {
+    /// The queue's name.
+    pub queue: String,
+    /// The number of rows.
+    pub pending: u64,
+    /// The ID of the oldest row.
+    pub oldest_id: i64,
+    /// The age of the oldest row.
+    pub oldest_age_ms: u64,
+    /// The code of the last failure, which may be any code of the queue API.
+    pub condition: Option<String>,
+    /// The message of the last failure.
+    pub last_error: Option<String>,
+}
+
+pub(crate) fn status(machine: &Machine, now_ms: u64) -> OutboxStatus {
     let queue = |(name, backlog): (&String, &Backlog)| {
         let cause = backlog.failure.as_ref().map(|failure| &failure.cause);
-        json!({
-            "queue": name,
-            "pending": backlog.rows,
-            "oldest_id": backlog.first.id,
-            "oldest_age_ms": age_ms(backlog),
-            "condition": cause.map(|cause| &cause.code),
-            "last_error": cause.map(|cause| &cause.text),
-        })
+        QueueStatus {
+            queue: name.clone(),
+            pending: backlog.rows,
+            oldest_id: backlog.first.id,
+            oldest_age_ms: now_ms.saturating_sub(backlog.first.created_at.saturating_mul(1_000)),
+            condition: cause.map(|cause| cause.code.clone()),
+            last_error: cause.map(|cause| cause.text.clone()),
+        }
     };
-    json!({
-        "enabled": machine.is_enabled(),
-        "pending": backlogs.values().map(|backlog| backlog.rows).sum::<u64>(),
-        "oldest_age_ms": backlogs.values().map(age_ms).max(),
-        "last_error": machine.failure().map(|failure| &failure.cause.text),
-        "queues": Vec::from_iter(backlogs.iter().map(queue)),
-    })
+    let queues = Vec::from_iter(machine.backlogs().iter().map(queue));
+    OutboxStatus {
+        enabled: machine.is_enabled(),
+        pending: queues.iter().map(|queue| queue.pending).sum(),
+        oldest_age_ms: queues.iter().map(|queue| queue.oldest_age_ms).max(),
+        last_error: machine.failure().map(|failure| failure.cause.text.clone()),
+        queues,
+    }
 }

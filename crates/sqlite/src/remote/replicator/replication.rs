@@ -9,7 +9,8 @@ use super::machine::Snapshot;
 use super::nodes::ConnectOptions;
 use super::report::Report;
 use super::threads::{Pool, Task};
-use crate::local::engine::{Engine, StatusParts, StopCode, StopReason};
+use crate::local::engine::status_page::{BucketRequests, ReplicatorStatus};
+use crate::local::engine::{Engine, StopCode, StopReason};
 use crate::local::shared::{Text, Word};
 use crate::sys::guard::lock;
 use highwater_base::Random;
@@ -110,7 +111,7 @@ impl Replication {
             })
         }));
         let weak = Arc::downgrade(self);
-        engine.set_status_source(Arc::new(move || weak.upgrade().map(|this| this.parts()).unwrap_or_default()));
+        engine.set_replicator_status(move || weak.upgrade().map(|this| this.status()).unwrap_or_default());
     }
 
     /// Lets this process send whatever is or becomes pending, from any process.
@@ -332,30 +333,24 @@ impl Replication {
         }
         self.driver.close();
         // The final status page keeps the last error.
-        let mut replication = self.parts().replication;
-        replication["retry_in_ms"] = serde_json::Value::Null;
-        replication["synced_waiting"] = 0.into();
-        self.driver.engine.set_status_source(Arc::new(move || StatusParts {
-            replication: replication.clone(),
-            ..StatusParts::default()
-        }));
+        let last = ReplicatorStatus { replication: self.status().replication.ended(), ..ReplicatorStatus::default() };
+        self.driver.engine.set_replicator_status(move || last.clone());
     }
 
-    fn parts(&self) -> StatusParts {
+    fn status(&self) -> ReplicatorStatus {
         if self.is_forked() {
-            return StatusParts { role: "forked".to_owned(), ..StatusParts::default() };
+            return ReplicatorStatus { role: Some("forked".to_owned()), ..ReplicatorStatus::default() };
         }
         let engine = &self.driver.engine;
-        let mut parts = Report::load(&engine.shared).parts(engine.stop_reason().is_some(), self.waiting.load(SeqCst));
+        let mut status = Report::load(&engine.shared).status(engine.stop_reason().is_some(), self.waiting.load(SeqCst));
         if self.needs_repair() {
-            parts.replication["condition"] = Code::Damaged.name().into();
-            parts.replication["last_error"] = DAMAGE_TEXT.into();
+            status.replication.condition = Some(Code::Damaged);
+            status.replication.last_error = Some(DAMAGE_TEXT.to_owned());
         }
         if let Some((all, put_or_list)) = self.backend.as_deref().map(Backend::recent_requests) {
-            parts.replication["bucket_requests_per_minute"] =
-                serde_json::json!({ "all": all, "put_or_list": put_or_list });
+            status.replication.bucket_requests_per_minute = Some(BucketRequests { all, put_or_list });
         }
-        parts
+        status
     }
 
     /// The status page of the database.

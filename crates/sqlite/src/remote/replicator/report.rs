@@ -2,11 +2,11 @@
 
 use super::errors::StreamError;
 use super::machine::{Condition, Snapshot};
-use crate::local::engine::{StatusParts, wall};
+use crate::local::engine::status_page::{Ownership, Replication, ReplicatorStatus, WriterState};
+use crate::local::engine::wall;
 use crate::local::shared::{Lock, Shared, Text};
 use highwater_client::code::{Code, Coded as _};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use std::fmt::Display;
 
 /// Characters of an error that fit into shared memory after JSON escaping.
@@ -15,7 +15,7 @@ const ERROR_CHARACTERS_MAX: usize = 600;
 /// Times are Unix milliseconds.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Report {
-    state: Option<String>,
+    state: Option<WriterState>,
     condition: Option<Code>,
     since: Option<u64>,
     attempts: u32,
@@ -38,7 +38,7 @@ impl Report {
         let before = Self::load(shared);
         let condition = snapshot.condition.map(|(condition, _)| condition.kind());
         let report = Self {
-            state: Some(snapshot.state.to_owned()),
+            state: Some(WriterState::named(snapshot.state)),
             since: before
                 .since
                 .filter(|_| before.condition == condition)
@@ -79,17 +79,17 @@ impl Report {
 
     /// Removes what the two functions above stored. Returns whether the report changed.
     pub fn clear_following(shared: &Shared) -> bool {
-        Self::update(shared, |before| Self { state: before.state.clone(), ..Self::default() })
+        Self::update(shared, |before| Self { state: before.state, ..Self::default() })
     }
 
     /// Stores that a standby has claimed the stream.
     pub fn store_owner(shared: &Shared) {
-        Self::update(shared, |_| Self { state: Some("owner".to_owned()), ..Self::default() });
+        Self::update(shared, |_| Self { state: Some(WriterState::Owner), ..Self::default() });
     }
 
     fn with_condition(&self, condition: Code, error: &dyn Display) -> Self {
         Self {
-            state: self.state.clone(),
+            state: self.state,
             condition: Some(condition),
             since: self.since.or(Some(wall().0)),
             last_error: Some(error.to_string().chars().take(ERROR_CHARACTERS_MAX).collect()),
@@ -141,20 +141,18 @@ impl Report {
         self.condition.unwrap_or(Code::Local)
     }
 
-    pub fn parts(&self, stopped: bool, waiting: usize) -> StatusParts {
-        let state = if stopped { "stopped" } else { self.state.as_deref().unwrap_or("unclaimed") };
-        StatusParts {
-            role: state.to_owned(),
-            replication: json!({
-                "condition": self.condition,
-                "since": self.since,
-                "attempts": self.attempts,
-                "retry_in_ms": self.retry_in_ms(),
-                "last_error": self.last_error,
-                "batch_bytes_max": self.batch_bytes,
-                "synced_waiting": waiting,
-            }),
-            ownership: json!({ "state": state, "reason": null, "text": null }),
-        }
+    pub fn status(&self, has_stopped: bool, synced_waiting: usize) -> ReplicatorStatus {
+        let state = if has_stopped { WriterState::Stopped } else { self.state.unwrap_or_default() };
+        let replication = Replication {
+            condition: self.condition,
+            since: self.since,
+            attempts: self.attempts,
+            retry_in_ms: self.retry_in_ms(),
+            last_error: self.last_error.clone(),
+            batch_bytes_max: self.batch_bytes,
+            synced_waiting,
+            bucket_requests_per_minute: None,
+        };
+        ReplicatorStatus { role: None, replication, ownership: Ownership::in_state(state) }
     }
 }

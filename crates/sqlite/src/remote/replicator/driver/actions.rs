@@ -2,6 +2,7 @@
 
 use super::{DIRECT_RESPONSE_MS_MAX, Driver, DriverState, LOCAL_RETRY_MS, LogPrefix, start};
 use crate::local::engine::StopCode;
+use crate::local::engine::status_page::WriterState;
 use crate::local::shared::{Text, Word};
 use crate::remote::replicator::connect::recent_state_at;
 use crate::remote::replicator::machine::{Action, Event, Machine, Reply, Request, Snapshot};
@@ -138,7 +139,7 @@ impl Driver {
     fn publish_status(&self, snapshot: Snapshot) {
         let holds_lock = lock(&self.holds_lock);
         // The next sender must not continue an epoch that this one gave up.
-        if *holds_lock && snapshot.state == "claiming" {
+        if *holds_lock && WriterState::named(snapshot.state) == WriterState::Claiming {
             self.engine.shared.set(Word::Claimed, 0);
         }
         let shared = &self.engine.shared;

@@ -69,6 +69,12 @@ impl Buckets {
         buckets
     }
 
+    /// The result of this process's first [`Self::install`].
+    #[must_use]
+    pub fn installed() -> Option<&'static Self> {
+        backend::installed()?.as_any()?.downcast_ref()
+    }
+
     /// Makes the interval an average over each minute, for the streams that are opened afterwards.
     pub fn allow_bursts(&self) {
         self.allows_bursts.store(true, Ordering::Relaxed);
@@ -263,6 +269,10 @@ impl backend::Buckets for Buckets {
 
     fn key_file(&self) -> Option<&Path> {
         self.settings.key.as_ref().map(|(_, file)| file.as_path())
+    }
+
+    fn as_any(&self) -> Option<&dyn std::any::Any> {
+        Some(self)
     }
 
     fn recent_requests(&self) -> (u64, u64) {

@@ -33,7 +33,9 @@ pub fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
     if !matches!(answer.outcome, Outcome::Done(_)) {
         setup::check(stream.client(), url.as_str())?;
     }
-    if let Outcome::Refused(rejection) = &answer.outcome {
+    if let Outcome::Refused(rejection) = &answer.outcome
+        && stream.transport().has_server
+    {
         message.push_str(&advice(url.as_str(), rejection));
     }
     let cause = answer.cause();
@@ -62,7 +64,6 @@ pub fn into_result<T>(stream: &Stream, answer: Answer<T>) -> Result<T> {
 /// Advice for rejections whose message gives none. HEAD responses have no message.
 fn advice(url: &str, rejection: &Rejection) -> String {
     match (rejection.status, rejection.next) {
-        _ if !highwater_client::backend::Transport::of(url).has_server => String::new(),
         (403 | 404, _) if !url.contains("/v1/stream/") => "; stream URLs contain /v1/stream/".to_owned(),
         (403 | 404, _) if url.split('/').skip(3).take(2).ne(["v1", "stream"]) => {
             "; the path usually starts with /v1/stream/, so check the URL, --url or HIGHWATER_URL".to_owned()

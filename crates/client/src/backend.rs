@@ -10,16 +10,14 @@ use crate::cause::Cause;
 use crate::classify::{Answer, BUCKET_CODE, Outcome, Rejection, Written};
 use crate::head::{Head, Identity, PROTOCOL};
 use crate::producer::ProducerRejection;
+pub use crate::remote::{Remote, buckets_for, install, installed, is_bucket};
 use crate::requests::{Append, ChunkId, Create, Key, Read, ReadResponse};
 pub use crate::rules::{Pacing, Transport};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Millis, Offset};
 use std::fmt::Debug;
 use std::path::Path;
-use std::sync::OnceLock;
 use std::time::Duration;
-
-static BUCKETS: OnceLock<&'static dyn Buckets> = OnceLock::new();
 
 /// A process's access to buckets.
 pub trait Buckets: Send + Sync {
@@ -39,6 +37,10 @@ pub trait Buckets: Send + Sync {
     fn key_file(&self) -> Option<&Path>;
     /// The requests of the last minute, and how many of them were PUT or LIST, which cost the most.
     fn recent_requests(&self) -> (u64, u64);
+    /// Lets the crate that has installed these buckets reach its own type.
+    fn as_any(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
 }
 
 /// A stream's state, and the offset and digest of its snapshot.
@@ -127,37 +129,6 @@ pub trait Backend: Debug + Send + Sync {
     fn damage_end(&self) -> Option<Offset> {
         None
     }
-}
-
-/// Only the first call has an effect.
-pub fn install(buckets: &'static dyn Buckets) {
-    BUCKETS.get_or_init(|| buckets);
-}
-
-/// Whether the URL has the scheme of a bucket, or of a directory that serves as one.
-#[must_use]
-pub fn is_bucket(url: &str) -> bool {
-    // The last two are Litestream's. The parser of these URLs says what to use instead.
-    ["file://", "s3://", "gs://", "az://", "gcs://", "abs://"].iter().any(|scheme| url.starts_with(scheme))
-}
-
-impl Transport {
-    /// The transport that a URL chooses.
-    #[must_use]
-    pub fn of(url: &str) -> Self {
-        if is_bucket(url) {
-            let paced = Self::bucket(BUCKETS.get().map_or(Duration::ZERO, |buckets| buckets.interval()));
-            if BUCKETS.get().is_some_and(|buckets| buckets.allows_bursts()) { paced.with_bursts() } else { paced }
-        } else {
-            Self::SERVER
-        }
-    }
-}
-
-/// `None` for a server's URL, and in a process that cannot use buckets.
-#[must_use]
-pub fn buckets_for(url: &str) -> Option<&'static dyn Buckets> {
-    BUCKETS.get().copied().filter(|_| is_bucket(url))
 }
 
 /// All buckets have one identity. The incarnation ID tells their streams apart.

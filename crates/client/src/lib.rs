@@ -51,6 +51,7 @@
 // - `server`, `durable`, `error`: the interface for applications; `mistake`: wrong settings
 // - `stream`: create, append, claim, close, head, read and delete; `snapshot`: snapshots and retention
 // - `requests`: their arguments and results; `backend`: the same requests, served by a bucket
+// - `remote`: whether a server or a bucket holds a stream
 // - `rules`: the pacing, parallelism and retries of a server and of a bucket; `redact`: secrets in URLs
 // - `queue`: send, receive and settle. It retries when that is safe
 // - `classify`: what a response proves, as a pure function
@@ -103,6 +104,7 @@ pub mod producer;
 pub mod queue;
 #[doc(hidden)]
 pub mod redact;
+mod remote;
 mod requests;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod retry_after;

@@ -38,6 +38,8 @@ pub struct Transport {
     pub idle_check_share: Duration,
     /// Chunks that are transferred at a time.
     pub workers_max: u64,
+    /// The same for the chunks of files, of which most are small.
+    pub file_requests_max: usize,
     /// The wait after a first refusal that may need an operator. It doubles, up to a server's.
     pub refusal_pause_ms: u64,
     /// Whether an outage is waited out for as long as the caller allows, and not only for a number of attempts.
@@ -56,6 +58,8 @@ impl Transport {
         idle_check_share: Duration::from_secs(2),
         // Enough to keep the link, the server's disk and the local one busy together.
         workers_max: 4,
+        // A client keeps four idle connections.
+        file_requests_max: 4,
         refusal_pause_ms: 30_000,
         outlasts_outages: false,
     };
@@ -75,6 +79,7 @@ impl Transport {
             // One database's whole interval, so that many make no more requests than one does.
             idle_check_share: Duration::from_secs(10),
             workers_max: 16,
+            file_requests_max: 64,
             // A provider also refuses requests for a moment, as when a clock is set or a key is rotated.
             refusal_pause_ms: 250,
             outlasts_outages: true,

@@ -67,6 +67,23 @@ pub struct Snapshots<'a> {
     incarnation: Incarnation,
 }
 
+impl Snapshots<'_> {
+    /// The stored chunks, or at least those among `ids`, whether or not a manifest lists them.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn find_chunks(&self, ids: &[ChunkId]) -> Answer<Vec<ChunkId>> {
+        self.stream.in_bucket(|bucket| bucket.find_chunks(self.incarnation, ids)).unwrap_or_else(|| self.chunk_ids())
+    }
+
+    /// Deletes the chunks that a publication has left. A server leaves none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sweep_chunks(&self) -> Answer<()> {
+        let swept = self.stream.in_bucket(|bucket| bucket.sweep_chunks(self.incarnation));
+        swept.unwrap_or_else(|| backend::answer(crate::Outcome::Done(()), String::new()))
+    }
+}
+
 impl<'a> Snapshots<'a> {
     /// Requests fail with 412 once the stream has another incarnation.
     #[must_use]

@@ -3,7 +3,7 @@
 //! An incarnation ID identifies one history of a stream, and changes when the stream is recreated or the server is
 //! restored. A claim is a producer's first write in a new epoch, which fences the previous epoch.
 
-use crate::backend::{self, Backend, Transport};
+use crate::backend::{self, Backend, Remote, Transport};
 use crate::classify::{Answer, Outcome, WriteKind, Written, classify, read};
 use crate::error_body::ERROR_BODY_BYTES_MAX;
 use crate::exchange::{Client, Reply, Request};
@@ -34,9 +34,9 @@ impl Stream {
     /// Creates a handle without contacting the server.
     #[must_use]
     pub fn new(client: Arc<Client>, url: StreamUrl) -> Self {
-        let buckets = backend::buckets_for(url.as_str());
-        let backend = buckets.map(|buckets| buckets.open(url.as_str(), client.timeout()));
-        Self { client, transport: Transport::of(url.as_str()), url, owner_epoch: None, backend }
+        let remote = Remote::of(url.as_str());
+        let backend = remote.backend(url.as_str(), client.timeout());
+        Self { client, transport: remote.transport, url, owner_epoch: None, backend }
     }
 
     /// A handle whose requests go to `backend`. The URL then only names the stream.

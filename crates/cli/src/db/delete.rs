@@ -1,7 +1,7 @@
 //! `highwater db delete`: deletes a database's stream, after naming the branches that depend on it.
 
-use super::bucket_catalog;
 use super::each::{self, Page};
+use super::holder::{self, Holder};
 use super::subject::{Prefer, resolve};
 use crate::addresses::Operand;
 use crate::exit::{self, Status};
@@ -51,9 +51,7 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
     }
     let delete = |url: &str, page: &mut Page| database(url, nodes.cloned(), true, page);
     each::run_with_files(&subject, json, &|member, page| delete(&member.url, page), Some(&|page| delete(url, page)))?;
-    if let Some(buckets) = super::bucket::holding(url) {
-        buckets.finish_deletions(url).map_err(|error| super::bucket::failure(url, &error))?;
-    }
+    holder::of(url, nodes).finish_deletions()?;
     // Last, because they keep other applications away from the databases.
     forget_records(url, options);
     let starts =
@@ -65,8 +63,9 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
 }
 
 fn database(url: &str, nodes: Option<Nodes>, yes: bool, page: &mut Page) -> Result<()> {
-    if super::bucket::holding(url).is_some() {
-        return from_bucket(url, yes, page);
+    let holder = holder::of(url, None);
+    if !holder.has_server() {
+        return from_bucket(&*holder, url, yes, page);
     }
     let nodes = nodes::or_from_environment(nodes)?;
     let stream = stream::open(url, &nodes)?;
@@ -120,7 +119,7 @@ fn database(url: &str, nodes: Option<Nodes>, yes: bool, page: &mut Page) -> Resu
     Ok(())
 }
 
-fn from_bucket(url: &str, yes: bool, page: &mut Page) -> Result<()> {
+fn from_bucket(holder: &dyn Holder, url: &str, yes: bool, page: &mut Page) -> Result<()> {
     let stream = stream::open(url, &Nodes::default())?;
     let url = stream.url().as_str();
     let head = stream::fetch_head(&stream);
@@ -130,10 +129,8 @@ fn from_bucket(url: &str, yes: bool, page: &mut Page) -> Result<()> {
         return Err(exit::coded(Code::NotFound, format!("there is no database at {url}")));
     }
     let incarnation = head?.incarnation;
-    if !yes {
-        let mut own = bucket_catalog::find(url)?.into_iter().find(|database| database.path.is_empty());
-        bucket_catalog::describe(url, own.iter_mut());
-        own.iter().try_for_each(|database| ask(url, database))?;
+    if !yes && let Some(database) = holder.database()? {
+        ask(url, &database)?;
     }
     stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;
     forget_records(url, Options::default());

@@ -1,6 +1,6 @@
 //! `highwater db deployment`: shows or changes the name that a capture needs to claim a URL.
 
-use super::{bucket, capture, list};
+use super::{capture, list};
 use crate::exit::{self};
 use crate::manage::text;
 use crate::output;
@@ -29,7 +29,7 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     let Arguments { url, name, clear, json } = arguments;
-    bucket::check(url)?;
+    super::holder::of(url, None).contact()?;
     let stream = record_at(url, &Options { nodes: nodes.clone(), ..Options::default() }).map_err(capture::failure)?;
     let mut record = stream.read().map_err(exit::of)?;
     // A name at a mistyped URL would guard nothing.

@@ -1,13 +1,12 @@
 //! Reads the last commit, the window and the copies of each database that a URL names.
 
-use super::list::{below, connect};
+use super::holder;
+use super::list::below;
 use super::subject::{Member, Subject};
-use super::{bucket, bucket_catalog};
 use crate::exit::{self, Status};
-use crate::manage::{segment, text};
-use crate::response;
+use crate::manage::text;
 use anyhow::Result;
-use highwater_api::databases::{Contents, Database, DatabasePage};
+use highwater_api::databases::{Contents, Database};
 use highwater_client::Nodes;
 use highwater_client::code::Code;
 use std::collections::BTreeMap;
@@ -17,21 +16,12 @@ pub(super) struct Described(BTreeMap<String, Database>);
 
 impl Described {
     pub fn of(subject: &Subject, nodes: Option<&Nodes>) -> Result<Self> {
-        let url = &subject.url;
-        let is_bucket = bucket::holding(url).is_some();
-        let unnamed = |database| (String::new(), database);
-        let mut databases = if subject.is_directory {
-            below(url, nodes.cloned())?.databases
-        } else if is_bucket {
-            bucket_catalog::find(url)?.into_iter().filter(|it| it.path.is_empty()).map(unnamed).collect()
-        } else {
-            let (server, path) = connect(url.trim_end_matches('/'), nodes.cloned())?;
-            let page: DatabasePage = response::parse(&server.get(&format!("/v1/databases?path={}", segment(&path)))?)?;
-            page.databases.into_iter().filter(|it| !it.deleted).map(unnamed).collect()
-        };
-        if is_bucket {
-            bucket_catalog::describe(url, databases.iter_mut().map(|(_, database)| database));
+        let holder = holder::of(&subject.url, nodes);
+        if !subject.is_directory {
+            return Ok(Self(BTreeMap::from_iter(holder.database()?.map(|database| (String::new(), database)))));
         }
+        let mut databases = below(&subject.url, nodes.cloned())?.databases;
+        holder.describe(&mut databases);
         Ok(Self(BTreeMap::from_iter(databases)))
     }
 

@@ -1,6 +1,6 @@
 //! `highwater db dismiss`: ends the problem of a capture that has vanished, and changes no data.
 
-use super::list;
+use super::holder::server::{connect, fetch};
 use crate::exit::{self};
 use anyhow::Result;
 use highwater_api::copies::{Exchange, Intent, REPORTS_MAX, Report, is_captured};
@@ -9,9 +9,9 @@ use highwater_client::{Nodes, Verb};
 use serde_json::json;
 
 pub fn run(url: &str, nodes: Option<Nodes>) -> Result<()> {
-    let (server, path) = list::connect(url, nodes)?;
+    let (server, path) = connect(url, nodes)?;
     let path = path.trim_end_matches('/');
-    let mut databases = list::fetch(&server, path)?;
+    let mut databases = fetch(&server, path)?;
     databases.retain(|database| {
         database.path.strip_prefix(path).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     });

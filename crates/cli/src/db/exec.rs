@@ -79,7 +79,7 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
             options,
         );
     }
-    super::bucket::refuse_extension(&arguments.url)?;
+    super::holder::of(&arguments.url, nodes).require_extension()?;
     let mut supervisor = Supervisor::start()?;
     let client = || ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
     let file = std::path::absolute(&arguments.file)?;

@@ -4,7 +4,6 @@ pub mod arguments;
 mod bind;
 mod branch;
 pub mod bucket;
-mod bucket_catalog;
 mod bypass;
 mod capture;
 mod captured;
@@ -20,6 +19,7 @@ pub(crate) mod files;
 mod follow;
 mod held_push;
 mod history;
+mod holder;
 mod list;
 mod local;
 mod privacy;
@@ -66,12 +66,11 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Promote { file, json } if file.is_dir() => promote::run_all(&file, json),
         DbCommand::Promote { file, json } => promote::run(&absolute(&file)?, json),
         DbCommand::Restore { url, file, detached, commit, at, only, json } => {
+            let holder = holder::of(&url, nodes);
             if (protect::is_directory(&file) || only.is_some()) && commit.is_none() {
                 match list::below(&url, client.nodes.clone()) {
                     Ok(mut below) if below.is_directory() => {
-                        if bucket::holding(&url).is_some() {
-                            bucket_catalog::describe(&url, below.databases.iter_mut().map(|(_, database)| database));
-                        }
+                        holder.describe(&mut below.databases);
                         return restore::directory(
                             &url,
                             below,
@@ -91,8 +90,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                 }
             }
             // A bound file is for the extension, which cannot use a bucket.
-            let latest =
-                if detached || bucket::holding(&url).is_some() { RestoreMode::Detached } else { RestoreMode::Bound };
+            let latest = if detached || !holder.has_server() { RestoreMode::Detached } else { RestoreMode::Bound };
             restore::run(
                 &url,
                 &absolute(&file)?,
@@ -138,17 +136,17 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
 fn check_bucket(command: &DbCommand) -> Result<()> {
     const COPY: &str = "Restore the database to a file with `highwater db restore`, and protect that under a new URL";
     match command {
-        DbCommand::Bind { url, .. } => bucket::refuse_extension(url),
+        DbCommand::Bind { url, .. } => holder::of(url, None).require_extension(),
         DbCommand::Branch { source, url, .. } => {
-            [source, url].into_iter().try_for_each(|url| bucket::require_server(url, "a branch", COPY))
+            [source, url].into_iter().try_for_each(|url| holder::of(url, None).require_server("a branch", COPY))
         }
         DbCommand::Dismiss { url } => {
-            bucket::require_server(url, "dismissing a vanished writer", "A bucket does not watch its writers")
+            holder::of(url, None).require_server("dismissing a vanished writer", "A bucket does not watch its writers")
         }
         DbCommand::Restore { url, .. }
         | DbCommand::Verify { url: Some(url), .. }
         | DbCommand::Follow { url, .. }
-        | DbCommand::SetUrl { url, .. } => bucket::check(url),
+        | DbCommand::SetUrl { url, .. } => holder::of(url, None).contact().map(drop),
         _ => Ok(()),
     }
 }

@@ -89,7 +89,7 @@ fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
         Ok(false) | Err(_) => Ok(false),
         // A database at that URL would keep the directory from starting again.
         Ok(true) if path.exists() || has_database_extension(&path.to_string_lossy()) => {
-            let group = if super::bucket::holding(url).is_some() { "db" } else { "stream" };
+            let group = if super::holder::of(url, None).has_server() { "stream" } else { "db" };
             let text = format!(
                 "{url} belongs to a directory, so PATH must be that directory. One database needs another URL. If the \
                  directory is no longer used, run `highwater {group} delete {}{}`",

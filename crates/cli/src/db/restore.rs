@@ -2,7 +2,8 @@
 
 use super::capture::failure;
 use super::files;
-use super::list::{Below, explain_directory};
+use super::holder::{self, Below};
+use super::list::explain_directory;
 use super::local::disk;
 use super::privacy::Privacy;
 use crate::exit::{self, Status};
@@ -24,11 +25,8 @@ const RESTORE_ALL: &str = "To restore them all, end the target with a slash";
 /// A bucket's head takes two requests, which run beside those for the file's permissions.
 fn read_privacy_and_head(url: &str, file: &Path, nodes: Option<Nodes>) -> Result<Privacy> {
     std::thread::scope(|scope| {
-        if super::bucket::holding(url).is_some() {
-            // The restore repeats a read that has failed or got no thread.
-            let read_head = || drop(crate::stream_requests::open(url, &Nodes::default()).map(|stream| stream.head()));
-            drop(std::thread::Builder::new().spawn_scoped(scope, read_head));
-        }
+        // Without a thread, the restore reads the head itself.
+        drop(std::thread::Builder::new().spawn_scoped(scope, || holder::of(url, None).read_head_ahead()));
         Privacy::of_original(url, file, nodes)
     })
 }

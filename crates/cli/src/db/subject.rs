@@ -1,7 +1,7 @@
 //! Resolves the argument of a `db` command: a file, a directory, or the URL of either.
 
 use super::local::disk;
-use super::{absolute, bucket, capture, captured, directory, list};
+use super::{absolute, capture, captured, directory, holder, list};
 use crate::addresses::Operand;
 use crate::exit::{self, Status};
 use anyhow::Result;
@@ -95,7 +95,8 @@ fn url_of(file: &Path) -> String {
 
 /// `None` if no database is known to be at or below it.
 fn at_url(url: &str, options: &Options) -> Result<Option<Subject>> {
-    bucket::check(url)?;
+    let holder = holder::of(url, options.nodes.as_ref());
+    holder.contact()?;
     // Before the listing, which a key for one stream may not read.
     match holds_database(url, options).map_err(exit::of) {
         Ok(true) if list::is_catalog(url, options.nodes.as_ref())? => {}
@@ -107,7 +108,7 @@ fn at_url(url: &str, options: &Options) -> Result<Option<Subject>> {
         Ok(below) if below.is_database => return Ok(Some(Subject::database(None, url.to_owned()))),
         Ok(below) if below.is_directory() => capture::listing(below),
         Err(error) if exit::is(&error, Status::Later) => return Err(error),
-        Err(error) if exit::is(&error, Status::Wrong) && bucket::holding(url).is_some() => return Err(error),
+        Err(error) if exit::is(&error, Status::Wrong) && !holder.has_server() => return Err(error),
         Ok(_) | Err(_) => return Ok(None),
     };
     let url = url.trim_end_matches('/');

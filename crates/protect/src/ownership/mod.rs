@@ -11,7 +11,7 @@ pub use nested::{Owner, owners_below};
 use crate::config::{Catalog, Contact};
 use crate::error::{Error, Result};
 use highwater_base::Lock as _;
-use highwater_client::backend::Transport;
+use highwater_client::backend::Remote;
 use highwater_client::code::{Code, Coded as _};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
@@ -96,6 +96,7 @@ pub(crate) struct ReadAhead {
 /// One run's right to the URL of a file or a directory.
 pub(crate) struct Ownership {
     pub url: String,
+    remote: Remote,
     deployment: Option<String>,
     options: Options,
     contact: Contact,
@@ -112,6 +113,7 @@ impl Ownership {
     pub fn new(url: &str, deployment: Option<String>, options: Options, contact: Contact) -> Self {
         Self {
             url: url.trim_end_matches('/').to_owned(),
+            remote: Remote::of(url),
             deployment,
             options,
             contact,
@@ -178,7 +180,7 @@ impl Ownership {
 
     /// A bucket's credentials cover the whole prefix, so a record that is refused there may well hold a mark.
     fn unless_unreadable(&self, error: Error) -> Result<()> {
-        let may_hide_mark = error.kind() == Code::Forbidden && !Transport::of(&self.url).has_server;
+        let may_hide_mark = error.kind() == Code::Forbidden && !self.remote.transport.has_server;
         self.unless_optional(error, may_hide_mark || self.deployment.is_some())
     }
 

@@ -16,7 +16,7 @@ use crate::local::log::{SEGMENT_HEADER_BYTES, SegmentHeader, create_segment};
 use crate::remote::handover::has_other_writer;
 use crate::remote::repair::RepairError;
 use crate::remote::replicator::ConnectOptions;
-use crate::remote::replicator::connect::{Remote, StreamInfo};
+use crate::remote::replicator::connect::{RemoteStream, StreamInfo};
 use crate::remote::replicator::nodes::remember;
 use crate::remote::restore::History;
 use crate::remote::restore::source::Source;
@@ -66,8 +66,8 @@ pub fn rejoin(
     let (mut meta_file, meta) = open_meta(&**disk, &layout)?;
     let nodes = client.nodes.clone().unwrap_or_default();
     let remote = match server {
-        Some(server) => Remote::new(&moved_url(&meta.binding.url, server), client)?,
-        None => Remote::new(&meta.binding.url, client.or_remembered(&**disk, &layout)?)?,
+        Some(server) => RemoteStream::new(&moved_url(&meta.binding.url, server), client)?,
+        None => RemoteStream::new(&meta.binding.url, client.or_remembered(&**disk, &layout)?)?,
     };
     let found = find_stream(&remote, &meta)?;
     if found.head.incarnation == meta.binding.incarnation {
@@ -157,7 +157,7 @@ fn refused(code: Code, why: &str) -> RepairError {
 }
 
 /// Creates the stream if it is newer than the backup.
-fn find_stream(remote: &Remote, meta: &Meta) -> Result<StreamInfo, RepairError> {
+fn find_stream(remote: &RemoteStream, meta: &Meta) -> Result<StreamInfo, RepairError> {
     let is_own = |cluster_id: &str| cluster_id == meta.binding.cluster_id;
     if remote.stream.head().1.identity.is_none_or(|identity| is_own(&identity.cluster_id)) {
         let found = remote.find_or_create()?;
@@ -171,7 +171,7 @@ fn find_stream(remote: &Remote, meta: &Meta) -> Result<StreamInfo, RepairError> 
 
 /// Checks that the file has every commit of the stream.
 fn check_file_is_newer(
-    remote: &Remote,
+    remote: &RemoteStream,
     found: &StreamInfo,
     meta: &Meta,
     earlier: &[Earlier],

@@ -13,7 +13,7 @@ use crate::remote::handover::copies;
 use crate::remote::handover::machine::takeover::NotAcquired;
 use crate::remote::handover::standby::Standby;
 use crate::remote::repair::{self, RepairError, SCHEMA_COOKIE};
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::report::Report as Trouble;
 use crate::remote::replicator::{ConnectOptions, Replication, SyncedError};
@@ -109,7 +109,7 @@ impl Rollback {
         }
         let has_outbox = file_may_have_outbox(&*disk, &earlier)? || file_may_have_outbox(&*disk, &current)?;
         let retention_ms = settings::retention_ms(&*disk, &current);
-        let remote = Remote::new(url, ConnectOptions { client: client(), nodes: nodes.clone() })?;
+        let remote = RemoteStream::new(url, ConnectOptions { client: client(), nodes: nodes.clone() })?;
         let undone_job_effects = count_undone_effects(&remote, (&earlier, &current), target);
         Ok(Self {
             target,
@@ -165,7 +165,8 @@ impl Rollback {
     /// # Errors
     /// `unavailable`, a replication condition, or `fenced` if another machine took the stream over meanwhile.
     pub fn apply(self, progress: RollbackProgress<'_>) -> Result<RolledBack, RepairError> {
-        let remote = Remote::new(&self.url, ConnectOptions { client: (self.client)(), nodes: self.nodes.clone() })?;
+        let remote =
+            RemoteStream::new(&self.url, ConnectOptions { client: (self.client)(), nodes: self.nodes.clone() })?;
         let report = self.with_engine(|engine| self.take_over(engine))?;
         let once = remote.clone().until(Some(Instant::now()));
         let previous = report.commit;
@@ -184,7 +185,7 @@ impl Rollback {
 
     fn commit_earlier(
         &self,
-        remote: &Remote,
+        remote: &RemoteStream,
         previous: u64,
         progress: RollbackProgress<'_>,
     ) -> Result<RolledBack, RepairError> {
@@ -286,7 +287,7 @@ pub fn fence(disk: Arc<dyn Disk>, path: &Path, client: fn() -> Options) -> Resul
     let engine = Engine::open(disk, path, OpenOptions { timer: false, sync_close_ms: 0, ..OpenOptions::default() })?;
     let identity = Report { planned: true, ..copies::identify(&engine) };
     let claimed = Standby::new(engine.clone(), Box::new(client)).acquire(&identity);
-    if let Ok(remote) = Remote::new(&engine.binding().url, client().into()) {
+    if let Ok(remote) = RemoteStream::new(&engine.binding().url, client().into()) {
         // Otherwise the server lists this copy as running until it times out.
         let closing = Report { intent: Intent::Close, ..copies::report(&engine, &identity) };
         drop(copies::send(&remote.until(Some(Instant::now())), closing, 0));
@@ -306,7 +307,7 @@ fn is_resized(disk: &dyn Disk, file: &Path, bound: &Path) -> Result<bool, Repair
     Ok(crate::formats::first_page::has_other_page_size(&*disk.open(file, OpenMode::Read)?, binding.page_size)?)
 }
 
-fn count_undone_effects(remote: &Remote, states: (&Path, &Path), target: u64) -> Option<u64> {
+fn count_undone_effects(remote: &RemoteStream, states: (&Path, &Path), target: u64) -> Option<u64> {
     jobs::count_undone_effects(system_sqlite()?, remote, states, target)
 }
 

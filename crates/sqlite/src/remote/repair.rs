@@ -15,7 +15,7 @@ use crate::local::engine::open::{Recovery, bound, fingerprint, open_meta, remove
 use crate::local::engine::role::Role;
 use crate::local::engine::{Engine, Layout, OpenError, OpenOptions, StopCode, StopReason, about_mirror, lost, wall};
 use crate::local::log::{Entry, Log};
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::nodes::remember;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use changes::Changes;
@@ -291,7 +291,7 @@ fn copy_database(
 pub fn set_url(disk: &Arc<dyn Disk>, path: &Path, url: &str, client: ConnectOptions) -> Result<(), RepairError> {
     let meta = open_meta(&**disk, &bound(&**disk, path)?)?.1;
     let nodes = client.nodes.clone().unwrap_or_default();
-    let remote = Remote::new(url, client)?;
+    let remote = RemoteStream::new(url, client)?;
     let found = remote.find()?.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
     let stream = remote.bound(&found, found.head.next);
     check_stream(&stream)?;

@@ -4,11 +4,11 @@ mod records;
 
 use super::capture::failure;
 use super::capture::report;
-use super::files;
 use super::local::disk;
 use super::names::stream_url;
 use super::privacy::Privacy;
-use super::{bucket, list, rollback};
+use super::{files, holder};
+use super::{list, rollback};
 use crate::exit::{self, Status};
 use crate::stream_requests::{fetch_head, into_result, open};
 use crate::{confirm, nodes, output, scratch};
@@ -64,15 +64,16 @@ struct Move<'a> {
 pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     let (from, to) = (arguments.source.trim_end_matches('/'), arguments.destination.trim_end_matches('/'));
     let nodes = nodes::or_from_environment(nodes.cloned())?;
-    bucket::refuse_unused_key(from).or_else(|_| bucket::refuse_unused_key(to))?;
+    let (old, new) = (holder::of(from, None), holder::of(to, None));
+    old.refuse_unused_key().or_else(|_| new.refuse_unused_key())?;
     if let Some(file) = &arguments.new_key_file {
         if from.starts_with(&format!("{to}/")) {
             return Err(exit::with(Status::Wrong, "with --new-key-file, the old URL must not lie below the new one"));
         }
-        bucket::use_new_key(to, file)?;
+        new.use_new_key(file)?;
     }
-    bucket::check_target(from)?;
-    bucket::check_target(to)?;
+    old.check_target()?;
+    new.check_target()?;
     let mut moves = plan(from, to, &nodes)?;
     let scratch = scratch::directory("highwater-move-", UNFINISHED)?;
     // No stream is closed unless all can move.

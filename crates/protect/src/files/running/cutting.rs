@@ -16,6 +16,7 @@ use crate::files::opening::Opening;
 use crate::files::store::writer::is_final;
 use crate::files::system::{now_ms, show_time};
 use highwater_base::Lock as _;
+use highwater_client::backend::Remote;
 use highwater_client::code::Code;
 use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Pacer, Retention, key_flag, quoted};
 use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
@@ -292,9 +293,7 @@ impl Cutting {
         self.store_the_rest()?;
         // The machine may be discarded next, and only its files can replace a lost chunk. An outage hides none.
         drop(upkeep::audit(&self.shared, &self.cutter.host.writer));
-        if let Some(buckets) = highwater_client::backend::buckets_for(&self.shared.url) {
-            buckets.audit_once(&self.shared.url);
-        }
+        Remote::of(&self.shared.url).audit_once(&self.shared.url);
         self.store_the_rest()?;
         std::thread::sleep(Duration::from_millis(CLOCK_TICK_MS));
         self.save_index();

@@ -74,7 +74,7 @@ impl Store {
         }
     }
 
-    fn snapshots(&self) -> Snapshots<'_> {
+    pub fn snapshots(&self) -> Snapshots<'_> {
         Snapshots::new(self.remote.stream(), self.incarnation)
     }
 
@@ -88,10 +88,7 @@ impl Store {
 
     /// At least those of `ids` that are stored. It reads no contents.
     pub fn find_chunks(&self, ids: &[ChunkId]) -> Result<HashSet<ChunkId>> {
-        let found = self.remote.request(|| match self.remote.stream().backend() {
-            Some(bucket) => bucket.find_chunks(self.incarnation, ids),
-            None => self.snapshots().chunk_ids(),
-        })?;
+        let found = self.remote.request(|| self.snapshots().find_chunks(ids))?;
         Ok(found.ok_or_else(|| self.damaged("its chunks cannot be listed"))?.into_iter().collect())
     }
 

@@ -12,9 +12,6 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 
-/// Requests at a time. A bucket takes tens of milliseconds for each, and a server keeps four idle connections.
-const BUCKET_REQUESTS: usize = 64;
-const SERVER_REQUESTS: usize = 4;
 /// The chunks that one transfer holds. Each is copied once more on its way.
 const HELD_BYTES_MAX: u64 = 16 << 20;
 
@@ -24,7 +21,7 @@ pub(crate) fn for_each<T: Send, R: Send>(
     items: Vec<(u64, T)>,
     work: impl Fn(T) -> Result<R> + Sync,
 ) -> Result<Vec<R>> {
-    let requests = if store.remote.stream().transport().has_server { SERVER_REQUESTS } else { BUCKET_REQUESTS };
+    let requests = store.remote.stream().transport().file_requests_max;
     let (held, freed, failure) = (Mutex::new(0), Condvar::new(), OnceLock::new());
     let results = pool::map(requests, items, |(bytes, item)| {
         let is_full = |held: &mut u64| *held > 0 && *held + bytes > HELD_BYTES_MAX;

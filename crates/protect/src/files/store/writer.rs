@@ -255,9 +255,7 @@ impl Writer {
         drop(publication);
 
         self.as_owner(|snapshots| snapshots.retain(Offset(manifest.oldest.offset)))?;
-        if let Some(bucket) = self.store.remote.stream().backend() {
-            self.store.remote.request(|| bucket.sweep_chunks(self.store.incarnation))?;
-        }
+        self.store.remote.request(|| self.store.snapshots().sweep_chunks())?;
         Ok(())
     }
 }

@@ -8,7 +8,7 @@ mod replica;
 use crate::formats::batch::{Boundary, StreamReader, Until};
 use crate::local::bind::BindError;
 use crate::local::engine::Layout;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::RestoreProgress;
 use crate::remote::restore::source::{Rebuilt, Source};
@@ -62,7 +62,7 @@ pub fn follow_with(
     report: &mut dyn FnMut(Event),
     kept: &mut dyn FnMut(&Path),
 ) -> Result<Infallible, StreamError> {
-    let remote = Remote::new(url, client)?;
+    let remote = RemoteStream::new(url, client)?;
     let layout = Layout::of(path);
     let head = Source::open(&remote)?.found.head;
     let replica = Replica::open(disk, &layout, &remote.url(), &head)?;
@@ -80,7 +80,7 @@ pub fn follow_with(
 struct Follower<'a> {
     disk: &'a Arc<dyn Disk>,
     layout: &'a Layout,
-    remote: &'a Remote,
+    remote: &'a RemoteStream,
     replica: Replica<'a>,
     incarnation: Incarnation,
 }

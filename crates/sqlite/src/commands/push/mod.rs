@@ -10,7 +10,7 @@ pub use outbox::{OutboxError, OutboxState, outbox_state, push_outbox};
 
 use crate::local::engine::{Engine, Layout, OpenError};
 use crate::local::shared::{Lock, Word};
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::machine::{Condition, Snapshot};
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::remote::replicator::{Replication, StreamError, SyncedError, setup};
@@ -248,7 +248,7 @@ fn held(engine: &Engine, client: ConnectOptions, deadline: Option<Instant>) -> R
     let acknowledged = engine.progress().stream_end;
     let path = engine.layout().database.display().to_string();
     let url = binding.url;
-    let remote = Remote::new(&url, client)?.until(deadline);
+    let remote = RemoteStream::new(&url, client)?.until(deadline);
     let head = remote.find()?.ok_or_else(|| StreamError::NotFound { url: url.clone() })?.head;
     if head.incarnation != binding.incarnation {
         return Err(PushError::Replaced { path, url });

@@ -2,7 +2,7 @@
 
 use crate::remote::branch::split_url;
 use crate::remote::repair::RepairError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::sys::ffi::Api;
 use crate::sys::ffi::api::{OwnConnection, SqlError, background_uri};
 use highwater_client::Verb;
@@ -15,7 +15,7 @@ use std::path::Path;
 /// Edits `earlier`, the state that becomes current. `undone` is the state after the last of `commits`.
 pub(super) fn cancel(
     api: Api,
-    remote: &Remote,
+    remote: &RemoteStream,
     (earlier, undone): (&Path, &Path),
     commits: RangeInclusive<u64>,
 ) -> Result<(), RepairError> {
@@ -32,7 +32,7 @@ pub(super) fn cancel(
 /// rollback.
 pub(super) fn count_undone_effects(
     api: Api,
-    remote: &Remote,
+    remote: &RemoteStream,
     (earlier, later): (&Path, &Path),
     target: u64,
 ) -> Option<u64> {
@@ -85,7 +85,7 @@ pub(super) fn count_undone_effects(
 }
 
 /// The commit logs of the latest writers. The outbox names most of them too, but its sent rows are pruned.
-fn writers(remote: &Remote) -> Option<Vec<u128>> {
+fn writers(remote: &RemoteStream) -> Option<Vec<u128>> {
     let url = remote.url();
     let (server, path) = split_url(&url);
     let path = Vec::from_iter(percent_decode_str(path.strip_prefix("/v1/stream/")?));

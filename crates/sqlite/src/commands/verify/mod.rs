@@ -6,7 +6,7 @@ use crate::formats::batch::Until;
 use crate::local::bind::{BindError, Restoring};
 use crate::local::engine::{Engine, Layout, OpenError, OpenOptions, StopReason};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::remote::restore::RestoreProgress;
 use crate::remote::restore::source::{Rebuilt, Source};
@@ -193,7 +193,7 @@ fn compare(
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Verified, VerifyError> {
     clear(disk.as_ref(), scratch_path)?;
-    let remote = Remote::new(url, client)?;
+    let remote = RemoteStream::new(url, client)?;
     let local = engine.progress();
     let mut source = Source::open(&remote)?;
     let Rebuilt { mut restoring, reader } =

@@ -8,7 +8,7 @@ use crate::formats::batch::Until;
 use crate::local::engine::file_locks::lock_process;
 use crate::local::engine::{Layout, StopReason};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::remote::restore::RestoreProgress;
 use crate::remote::restore::source::{Rebuilt, Source};
@@ -50,7 +50,7 @@ fn compare(
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Comparison, VerifyError> {
     clear(disk.as_ref(), scratch_path)?;
-    let remote = Remote::new(url, client)?;
+    let remote = RemoteStream::new(url, client)?;
     let Rebuilt { restoring, reader } = Source::open(&remote)?.rebuild(disk, scratch_path, Until::END, progress)?;
     if reader.lsn() == 0 {
         return Err(StreamError::Empty { url: url.to_owned() }.into());

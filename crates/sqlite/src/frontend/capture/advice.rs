@@ -5,7 +5,7 @@
 use super::context::Context;
 use crate::local::bind::bound_to;
 use crate::local::engine::StopCode;
-use highwater_client::backend::{Buckets, buckets_for};
+use highwater_client::backend::{Buckets, Remote};
 use std::fmt::Display;
 
 /// One word of a shell's command line.
@@ -22,7 +22,7 @@ pub fn quoted(word: impl Display) -> String {
 /// unencrypted.
 #[must_use]
 pub fn key_flag(url: &str) -> String {
-    let file = buckets_for(url).and_then(Buckets::key_file);
+    let file = Remote::of(url).key_file();
     file.map(|file| format!(" --key-file {}", quoted(file.display()))).unwrap_or_default()
 }
 

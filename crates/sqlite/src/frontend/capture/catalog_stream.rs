@@ -4,7 +4,7 @@
 
 use super::context::{CaptureError, Options};
 use crate::formats::batch::{CONTENT_TYPE, FILES_MAGIC};
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use highwater_client::{Answer, Head, Stream};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ const DAMAGE_REPORTS_MAX: u32 = 3;
 /// The stream at a directory's own URL.
 #[derive(Clone)]
 pub struct CatalogStream {
-    remote: Remote,
+    remote: RemoteStream,
     timeout: Duration,
 }
 
@@ -34,7 +34,7 @@ impl CatalogStream {
     /// # Errors
     /// As [`Self::new`].
     pub fn with_client(url: &str, client: ConnectOptions, timeout: Duration) -> Result<Self, CaptureError> {
-        Ok(Self { remote: Remote::new(url.trim_end_matches('/'), client)?, timeout })
+        Ok(Self { remote: RemoteStream::new(url.trim_end_matches('/'), client)?, timeout })
     }
 
     /// The same on a simulated store.
@@ -45,7 +45,7 @@ impl CatalogStream {
         other
     }
 
-    fn remote(&self) -> Remote {
+    fn remote(&self) -> RemoteStream {
         self.remote.clone().until(Instant::now().checked_add(self.timeout))
     }
 

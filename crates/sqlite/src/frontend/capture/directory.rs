@@ -7,7 +7,7 @@ use super::catalog_stream::CatalogStream;
 use super::context::{CaptureError, Options};
 use super::run::handle::Capture;
 use crate::remote::handover::copies;
-use crate::remote::replicator::connect::{Remote, StreamInfo};
+use crate::remote::replicator::connect::{RemoteStream, StreamInfo};
 use crate::sys::guard::lock;
 use highwater_api::copies::{Exchange, REPORTS_MAX};
 use highwater_base::{Incarnation, Offset};
@@ -46,8 +46,8 @@ impl End {
 
 /// The stream of a directory's starts.
 pub struct DirectoryStream {
-    remote: Remote,
-    reporter: Remote,
+    remote: RemoteStream,
+    reporter: RemoteStream,
     timeout: Duration,
     known: Mutex<End>,
 }
@@ -63,10 +63,10 @@ impl DirectoryStream {
     /// The URL or the client's settings are invalid.
     pub fn new(url: &str, options: &Options) -> Result<Self, CaptureError> {
         let url = format!("{}{}", url.trim_end_matches('/'), Self::SUFFIX);
-        let remote = Remote::new(&url, options.client())?;
+        let remote = RemoteStream::new(&url, options.client())?;
         let mut impatient = options.client();
         impatient.client.patience = REPORT_TIMEOUT;
-        let reporter = Remote::new(&url, impatient)?.until(Some(Instant::now()));
+        let reporter = RemoteStream::new(&url, impatient)?.until(Some(Instant::now()));
         Ok(Self { remote, reporter, timeout: options.timeout, known: Mutex::new(End::Unknown) })
     }
 
@@ -136,7 +136,7 @@ impl DirectoryStream {
         }
     }
 
-    fn remote_for(&self, timeout: Duration) -> Remote {
+    fn remote_for(&self, timeout: Duration) -> RemoteStream {
         self.remote.clone().until(Instant::now().checked_add(timeout))
     }
 

@@ -1,7 +1,7 @@
 //! A small stream of JSON lines beside a database, of which the last one counts (`docs/formats/capture.md`).
 
 use super::context::{Options, Result};
-use crate::remote::replicator::connect::{Remote, StreamInfo};
+use crate::remote::replicator::connect::{RemoteStream, StreamInfo};
 use highwater_base::Offset;
 use highwater_client::Append;
 use serde::Serialize;
@@ -15,7 +15,7 @@ const TAIL_BYTES: [u64; 4] = [128, 2 << 10, 64 << 10, 1 << 20];
 const CORRUPT_REPORTS: u32 = 2;
 
 pub(crate) struct LineStream {
-    remote: Remote,
+    remote: RemoteStream,
     content_type: &'static str,
 }
 
@@ -24,7 +24,7 @@ impl LineStream {
     pub fn new(url: &str, content_type: &'static str, options: &Options, patience: Duration) -> Result<Self> {
         let mut client = options.client();
         client.client.patience = patience;
-        Ok(Self { remote: Remote::new(url, client)?.until(Some(Instant::now())), content_type })
+        Ok(Self { remote: RemoteStream::new(url, client)?.until(Some(Instant::now())), content_type })
     }
 
     pub fn retrying_for(self, timeout: Duration) -> Self {

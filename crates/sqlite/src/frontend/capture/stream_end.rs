@@ -2,7 +2,7 @@
 
 use super::context::{CaptureError, Options};
 use crate::formats::meta::{Checkpoint, Meta};
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use serde::{Deserialize, Serialize};
 use std::time::Instant;
 
@@ -35,7 +35,7 @@ impl StreamEnd {
     /// # Errors
     /// The stream could not be examined.
     pub fn is_current(&self, url: &str, options: &Options) -> Result<bool, CaptureError> {
-        let remote = Remote::new(url, options.client())?.until(Instant::now().checked_add(options.timeout));
+        let remote = RemoteStream::new(url, options.client())?.until(Instant::now().checked_add(options.timeout));
         let head = remote.find()?.map(|found| found.head);
         Ok(head.is_some_and(|head| head.incarnation.get() == self.incarnation && head.next.0 == self.offset))
     }

@@ -3,7 +3,7 @@
 use crate::frontend::vfs::watched::Watched;
 use crate::remote::handover::copies;
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
 use highwater_api::copies::{Cursor, Exchange, Intent, REPORTS_MAX, Report, Update, WAIT_MS_MAX};
@@ -23,13 +23,13 @@ const EXIT_TIMEOUT: Duration = Duration::from_millis(300);
 
 pub(super) struct Watcher {
     id: u64,
-    pub remote: Remote,
+    pub remote: RemoteStream,
     /// `None` once its thread has ended.
     databases: Mutex<Option<Vec<Arc<Watched>>>>,
 }
 
 impl Watcher {
-    pub fn start(remote: Remote, first: Arc<Watched>) -> Option<Arc<Self>> {
+    pub fn start(remote: RemoteStream, first: Arc<Watched>) -> Option<Arc<Self>> {
         let watcher = Arc::new(Self { id: SystemRandom.next_u64(), remote, databases: Mutex::new(Some(vec![first])) });
         let this = watcher.clone();
         let run = move || {

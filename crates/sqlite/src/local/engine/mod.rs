@@ -69,6 +69,7 @@ use crate::local::shared::{Lock, Shared, Table, Text, Word};
 use crate::sys::guard::lock;
 use checked::{CheckedFile, Geometry};
 use highwater_base::Millis;
+use highwater_client::backend::Remote;
 use highwater_disk::{Disk, File, OpenMode};
 use recent::RecentPages;
 use std::io;
@@ -135,6 +136,7 @@ impl Engine {
             layout: opened.layout,
             options,
             binding: opened.meta.binding.clone(),
+            remote: Remote::of(&opened.meta.binding.url),
             shared,
             database: Arc::new(database),
             wal: Mutex::new(None),

@@ -12,6 +12,7 @@ use crate::formats::types::{Binding, LogPosition, StopReason};
 use crate::local::log::{Log, SEGMENT_BYTES};
 use crate::local::shared::Shared;
 use highwater_base::Millis;
+use highwater_client::backend::Remote;
 use highwater_disk::{Disk, File};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, Mutex, Weak};
@@ -56,6 +57,8 @@ pub struct Engine {
     pub(super) layout: Layout,
     pub(super) options: OpenOptions,
     pub(super) binding: Binding,
+    /// A new URL must serve the same stream, so this never changes.
+    pub(crate) remote: Remote,
     pub(crate) shared: Arc<Shared>,
     pub(super) identity: Identity,
     pub(super) database: Arc<CheckedFile>,

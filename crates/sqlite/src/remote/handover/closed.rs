@@ -14,7 +14,7 @@ use crate::local::engine::open::{Recovery, open_meta, remove_if_exists};
 use crate::local::engine::{Engine, Layout, LogPosition, OpenError, OpenOptions, Role, StopCode, StopReason};
 use crate::local::log::read_blocks;
 use crate::local::settings;
-use crate::remote::replicator::connect::{Remote, recent_state_at};
+use crate::remote::replicator::connect::{RemoteStream, recent_state_at};
 use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::finish_bound;
@@ -81,7 +81,7 @@ pub(super) fn catch_up(
             // A slow bucket must not pass for an absent one, or the new instance of a deploy would not take over.
             let is_prompt = Transport::of(&meta.binding.url).is_prompt;
             quick.client.patience = if is_prompt { CHECK_TIMEOUT } else { timeout.max(CHECK_TIMEOUT) };
-            let remote = Remote::new(&meta.binding.url, quick)?.until(Some(Instant::now() + timeout));
+            let remote = RemoteStream::new(&meta.binding.url, quick)?.until(Some(Instant::now() + timeout));
             // The next claim notices a writer that has come since.
             if recent_state_at(&remote.stream, &meta).is_some() {
                 return Ok(CheckOutcome::Unchanged);
@@ -101,7 +101,7 @@ pub(super) fn catch_up(
             }
         }
     };
-    let remote = Remote::new(&meta.binding.url, client().or_remembered(&**disk, &layout)?)?;
+    let remote = RemoteStream::new(&meta.binding.url, client().or_remembered(&**disk, &layout)?)?;
     let Some(found) = remote.find()? else { return Ok(CheckOutcome::Replaced) };
     let changes_history = has_role && is_superseded(&found, &meta.binding);
     let head = if changes_history { Ok(found.head) } else { continued(Some(found), &meta.binding, meta.stream_end) };
@@ -124,7 +124,11 @@ pub(super) fn catch_up(
 }
 
 /// Whether anything but this database's own claims and batches follows its end in the stream.
-pub(crate) fn has_other_writer(remote: &Remote, meta: &Meta, recovery: &Recovery<'_>) -> Result<bool, StreamError> {
+pub(crate) fn has_other_writer(
+    remote: &RemoteStream,
+    meta: &Meta,
+    recovery: &Recovery<'_>,
+) -> Result<bool, StreamError> {
     let head = fetch::head_of(remote, &meta.binding)?.filter(|head| head.next >= meta.stream_end);
     let head = head.ok_or_else(|| StreamError::Replaced { url: remote.url() })?;
     if head.retained > meta.stream_end {
@@ -176,7 +180,7 @@ fn update_meta(disk: &dyn Disk, layout: &Layout, change: impl FnOnce(&mut Meta))
 struct ClosedDatabase<'a> {
     disk: &'a Arc<dyn Disk>,
     layout: &'a Layout,
-    remote: &'a Remote,
+    remote: &'a RemoteStream,
 }
 
 impl ClosedDatabase<'_> {

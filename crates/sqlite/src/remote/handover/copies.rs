@@ -5,7 +5,7 @@ use crate::local::outbox::schema::Stamp;
 use crate::local::shared::{Lock, origin};
 use crate::remote::branch::split_url;
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::report::Report as Trouble;
 use highwater_api::copies::{self, Exchange, Report, Update, View};
@@ -67,7 +67,7 @@ pub(crate) fn report(engine: &Engine, identity: &Report) -> Report {
 }
 
 /// Returns `None` for a bucket, and if the server or a proxy before it does not serve this request.
-pub(crate) fn exchange(remote: &Remote, exchange: &Exchange) -> Result<Option<Update>, StreamError> {
+pub(crate) fn exchange(remote: &RemoteStream, exchange: &Exchange) -> Result<Option<Update>, StreamError> {
     if !remote.transport().has_server {
         return Ok(None);
     }
@@ -82,7 +82,7 @@ pub(crate) fn exchange(remote: &Remote, exchange: &Exchange) -> Result<Option<Up
 }
 
 /// Sends one report. Returns `None` if the server does not track the database.
-pub(crate) fn send(remote: &Remote, report: Report, wait_ms: u64) -> Result<Option<View>, StreamError> {
+pub(crate) fn send(remote: &RemoteStream, report: Report, wait_ms: u64) -> Result<Option<View>, StreamError> {
     let request = Exchange { host: host_name(), reports: vec![report], wait_ms, ..Exchange::default() };
     let mut update = exchange(remote, &request)?.unwrap_or_default();
     if update.lost.is_empty() {

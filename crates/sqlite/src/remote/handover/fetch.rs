@@ -6,7 +6,7 @@ use crate::formats::batch::{Sink, StreamFault, StreamReader};
 use crate::local::bind::BindError;
 use crate::local::engine::{Acknowledgement, Binding, Engine};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::restore::source::{READ_BYTES, Report, RestoreProgress};
 use bytes::Bytes;
 use highwater_base::Offset;
@@ -47,7 +47,7 @@ impl Download {
 }
 
 /// The stream's head. `None` if the URL serves another stream now, or another history of it.
-pub(super) fn head_of(remote: &Remote, binding: &Binding) -> Result<Option<Head>, StreamError> {
+pub(super) fn head_of(remote: &RemoteStream, binding: &Binding) -> Result<Option<Head>, StreamError> {
     let Some(found) = remote.find()? else { return Ok(None) };
     let same = found.head.incarnation == binding.incarnation && found.identity.cluster_id == binding.cluster_id;
     Ok(same.then_some(found.head))
@@ -97,7 +97,7 @@ pub(super) fn set_aside(
 /// The stream's bytes from `at` on, from the server only if this machine does not have them.
 fn read(
     engine: &Engine,
-    remote: &Remote,
+    remote: &RemoteStream,
     download: Option<&Download>,
     at: Offset,
     bytes_max: u64,
@@ -116,7 +116,7 @@ fn read(
 /// Applies commits up to `end`, where the stream ended. Stops early once it has written `bytes_max` of pages and applied at least one.
 pub(super) fn round(
     engine: &Engine,
-    remote: &Remote,
+    remote: &RemoteStream,
     end: Offset,
     download: Option<&Download>,
     bytes_max: u64,

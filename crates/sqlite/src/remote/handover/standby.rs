@@ -11,7 +11,7 @@ use crate::formats::batch::StreamReader;
 use crate::local::bind::BindError;
 use crate::local::engine::{Engine, Role, StopCode, StopReason, wall};
 use crate::local::shared::{Lock, Word};
-use crate::remote::replicator::connect::{Remote, StreamInfo};
+use crate::remote::replicator::connect::{RemoteStream, StreamInfo};
 use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::replicator::report::Report;
@@ -19,7 +19,6 @@ use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::source::READ_BYTES;
 use crate::sys::guard::lock;
 use highwater_base::{Backoff, Offset};
-use highwater_client::backend::Transport;
 use highwater_client::{From as ReadFrom, Head, Options, Read, ReadResponse};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -40,7 +39,7 @@ type Client = Box<dyn Fn() -> Options + Send + Sync>;
 pub(crate) struct Standby {
     pub(super) engine: Arc<Engine>,
     client: Client,
-    remote: Mutex<Option<Remote>>,
+    remote: Mutex<Option<RemoteStream>>,
     /// The last request failed, so transactions do not wait for another one.
     failing: AtomicBool,
     /// The last download, until it is applied.
@@ -82,12 +81,12 @@ impl Standby {
 
     /// How long background work must wait, because the server has requested that or the local disk has failed.
     pub fn pause(&self) -> Duration {
-        let requested = lock(&self.remote).as_ref().map(Remote::requested_pause).unwrap_or_default();
+        let requested = lock(&self.remote).as_ref().map(RemoteStream::requested_pause).unwrap_or_default();
         requested.max(lock(&self.disk_failures).1.saturating_duration_since(Instant::now()))
     }
 
     /// Its connection, and a text that is equal for the databases that can share one.
-    pub fn connection(&self) -> Option<(String, Remote)> {
+    pub fn connection(&self) -> Option<(String, RemoteStream)> {
         let remote = self.remote(Duration::ZERO).ok()?;
         let binding = self.engine.binding();
         let options =
@@ -96,7 +95,7 @@ impl Standby {
         Some((format!("{server} {} {options:?} {:?}", binding.cluster_id, remote.stream.client().token()), remote))
     }
 
-    pub fn share_connection(&self, shared: &Remote) {
+    pub fn share_connection(&self, shared: &RemoteStream) {
         if let Some(own) = &mut *lock(&self.remote) {
             *own = own.through(shared);
         }
@@ -225,7 +224,7 @@ impl Standby {
         })
     }
 
-    fn find_other_writer(&self, remote: &Remote) -> Result<(), NotFollowing> {
+    fn find_other_writer(&self, remote: &RemoteStream) -> Result<(), NotFollowing> {
         let mut gap = Gap::after(&self.engine.meta());
         let head = self.continued_head(remote)?;
         if head.next <= gap.next() {
@@ -278,7 +277,7 @@ impl Standby {
     /// Runs one round. Returns whether it reached `end`.
     pub(super) fn apply_up_to(
         &self,
-        remote: &Remote,
+        remote: &RemoteStream,
         end: Offset,
         download: Option<&Download>,
         bytes_max: u64,
@@ -302,7 +301,7 @@ impl Standby {
     }
 
     /// The stream's head. Notes whether an owner is writing.
-    pub(super) fn head(&self, remote: &Remote) -> Result<Head, NotFollowing> {
+    pub(super) fn head(&self, remote: &RemoteStream) -> Result<Head, NotFollowing> {
         let head = self.continued_head(remote)?;
         self.note_contact(self.has_unread_commits(&head));
         Ok(head)
@@ -319,7 +318,7 @@ impl Standby {
         }
     }
 
-    fn continued_head(&self, remote: &Remote) -> Result<Head, NotFollowing> {
+    fn continued_head(&self, remote: &RemoteStream) -> Result<Head, NotFollowing> {
         // Read first, because another process may apply commits during the request.
         let stream_end = self.engine.progress().stream_end;
         let identified = remote.identify();
@@ -401,16 +400,16 @@ impl Standby {
     }
 
     /// A connection to the stream's current address that retries for `timeout`.
-    pub(super) fn remote(&self, timeout: Duration) -> Result<Remote, NotFollowing> {
+    pub(super) fn remote(&self, timeout: Duration) -> Result<RemoteStream, NotFollowing> {
         let url = self.engine.binding().url;
         let mut cached = lock(&self.remote);
         let remote = match cached.take().filter(|remote| remote.url() == url) {
             Some(remote) => remote,
             None => {
                 let options = (self.client)();
-                let patience = if Transport::of(&url).is_prompt { REQUEST_TIMEOUT } else { options.patience };
+                let patience = if self.engine.remote.transport.is_prompt { REQUEST_TIMEOUT } else { options.patience };
                 let client = ConnectOptions::from(Options { patience, ..options });
-                Remote::new(&url, client.or_remembered(self.engine.disk(), self.engine.layout())?)?
+                RemoteStream::new(&url, client.or_remembered(self.engine.disk(), self.engine.layout())?)?
             }
         };
         *cached = Some(remote.clone());

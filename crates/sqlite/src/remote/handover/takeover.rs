@@ -12,7 +12,7 @@ use crate::local::engine::{ClaimWon, wall};
 use crate::local::settings;
 use crate::local::shared::{Lock, Word};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::{Remote, recent_state_at};
+use crate::remote::replicator::connect::{RemoteStream, recent_state_at};
 use crate::remote::replicator::report::Report as Trouble;
 use crate::sys::guard::lock;
 use highwater_api::copies::{Intent, Report, View};
@@ -74,7 +74,7 @@ impl Standby {
         loop {
             let input = match outputs.pop_front().expect(ENDS_WITH_DONE) {
                 Output::ReadHead { retry_ms } => {
-                    let read = |remote: Remote| {
+                    let read = |remote: RemoteStream| {
                         // The claim's receipt shows whatever was written since.
                         let recent = recent_state_at(&remote.stream, &self.engine.meta());
                         let Some(state) = recent else { return self.head(&remote) };

@@ -12,7 +12,6 @@ use crate::sys::spawn::spawn;
 use highwater_api::copies::{Intent, Report};
 use highwater_base::Offset;
 use highwater_client::Options;
-use highwater_client::backend::Transport;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
@@ -148,7 +147,7 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
             *last = (stream_end, Instant::now());
             *lock(&self.failures) = Failures::default();
         }
-        let share = Transport::of(&self.engine.meta().binding.url).idle_check_share;
+        let share = self.engine.remote.transport.idle_check_share;
         let interval = INTERVAL_MIN.max(share * DATABASES.load(SeqCst));
         let mut next_report = lock(&self.next_report);
         let is_capture = self.engine.copy_id_suffix.get().is_some_and(|suffix| !suffix.is_empty());

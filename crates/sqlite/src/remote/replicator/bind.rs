@@ -1,6 +1,6 @@
 //! The network side of binding a file to a stream: finds or creates the stream, and checks that it is empty.
 
-use super::connect::Remote;
+use super::connect::RemoteStream;
 use super::errors::StreamError;
 use crate::local::bind::{self, BindError, BindOptions, BindProgress, Bound};
 use crate::local::engine::Layout;
@@ -51,7 +51,7 @@ pub fn bind_with(
         let path = Layout::of(path).database.display().to_string();
         return Err(BindError::Elsewhere { path, url: bound.url }.into());
     }
-    let remote = Remote::new(url, client)?;
+    let remote = RemoteStream::new(url, client)?;
     // A file that cannot be bound must not leave a new stream behind.
     let checked = bind::check(disk.as_ref(), path, options);
     let found = match checked {

@@ -28,7 +28,7 @@ const RETRY_AFTER_MS_MAX: u64 = 60_000;
 
 /// A client for one remote stream, with its retry limits.
 #[derive(Clone)]
-pub(crate) struct Remote {
+pub(crate) struct RemoteStream {
     pub(crate) stream: Stream,
     attempts_max: u32,
     /// The time after which no further attempt is made.
@@ -53,7 +53,7 @@ pub(crate) fn recent_state_at(stream: &Stream, meta: &Meta) -> Option<State> {
         .filter(|State { head, .. }| head.incarnation == meta.binding.incarnation && head.next == meta.stream_end)
 }
 
-impl Remote {
+impl RemoteStream {
     pub(crate) fn new(url: &str, client: ConnectOptions) -> Result<Self, StreamError> {
         let url = StreamUrl::parse(url)?;
         let stream = Stream::new(Arc::new(client.connect()?), url);

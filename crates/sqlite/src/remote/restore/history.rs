@@ -2,7 +2,7 @@
 
 use super::source::{RestoreProgress, Source};
 use crate::formats::batch::{Boundary, Commit, Sink, StreamReader, Until};
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use highwater_base::Millis;
 use std::collections::VecDeque;
@@ -33,7 +33,7 @@ pub fn history(
     limit: usize,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<History, StreamError> {
-    let remote = Remote::new(url, client)?;
+    let remote = RemoteStream::new(url, client)?;
     let source = Source::open(&remote)?;
     let start = source.oldest();
     let snapshot = source.manifest.images.first().map(|image| image.boundary);

@@ -3,19 +3,19 @@
 //! The server fails a whole read if any of its bytes is corrupt, so the reads narrow down on the first of those.
 
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::{ATTEMPTS_MAX, Remote};
+use crate::remote::replicator::connect::{ATTEMPTS_MAX, RemoteStream};
 use highwater_base::{Incarnation, Offset};
 use highwater_client::ReadResponse;
 
 pub(super) struct IntactReads<'a> {
-    remote: &'a Remote,
+    remote: &'a RemoteStream,
     incarnation: Incarnation,
     /// The end of the last read that failed.
     suspect_end: Offset,
 }
 
 impl<'a> IntactReads<'a> {
-    pub fn new(remote: &'a Remote, incarnation: Incarnation) -> Self {
+    pub fn new(remote: &'a RemoteStream, incarnation: Incarnation) -> Self {
         Self { remote, incarnation, suspect_end: Offset(0) }
     }
 

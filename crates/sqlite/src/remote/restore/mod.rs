@@ -21,7 +21,7 @@ use crate::local::bind::{BindError, Restoring};
 use crate::local::engine::Layout;
 use crate::local::settings::set_retention_ms;
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::nodes::{ConnectOptions, remember};
 use highwater_base::Millis;
 use highwater_disk::Disk;
@@ -89,7 +89,7 @@ pub fn restore_as(
 ) -> Result<Restored, StreamError> {
     let client = client.into();
     let nodes = client.nodes.clone();
-    let remote = Remote::new(url, client)?;
+    let remote = RemoteStream::new(url, client)?;
     restore_from(Source::open(&remote)?, disk, path, mode, nodes, progress)
 }
 
@@ -106,7 +106,7 @@ pub fn restore_recent(
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Restored, StreamError> {
     let nodes = client.nodes.clone();
-    let remote = Remote::new(url, client)?;
+    let remote = RemoteStream::new(url, client)?;
     restore_from(Source::open_found(&remote, remote.find_recent()?, false)?, disk, path, mode, nodes, progress)
 }
 

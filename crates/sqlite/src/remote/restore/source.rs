@@ -13,7 +13,7 @@ use crate::local::bind::{BindError, Restoring, SecondCopy};
 use crate::local::engine::Layout;
 use crate::local::engine::open::remove_if_exists;
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::{Remote, StreamInfo};
+use crate::remote::replicator::connect::{RemoteStream, StreamInfo};
 use bytes::Bytes;
 use highwater_base::Offset;
 use highwater_client::Answer;
@@ -80,7 +80,7 @@ impl<'a> Meter<'a> {
 
 /// A database's stream and its snapshot.
 pub(crate) struct Source<'a> {
-    pub remote: &'a Remote,
+    pub remote: &'a RemoteStream,
     pub found: StreamInfo,
     pub snapshot: SnapshotHead,
     /// Lists only the images whose later commits are all still in the stream.
@@ -99,18 +99,22 @@ pub(crate) struct Rebuilt {
 }
 
 impl<'a> Source<'a> {
-    pub fn open(remote: &'a Remote) -> Result<Self, StreamError> {
+    pub fn open(remote: &'a RemoteStream) -> Result<Self, StreamError> {
         Self::open_with(remote, false)
     }
 
     /// With `replacing`, the caller intends to overwrite a corrupt snapshot. A corrupt manifest is then treated as
     /// empty, if the server can replace it.
-    pub fn open_with(remote: &'a Remote, replacing: bool) -> Result<Self, StreamError> {
+    pub fn open_with(remote: &'a RemoteStream, replacing: bool) -> Result<Self, StreamError> {
         Self::open_found(remote, remote.find()?, replacing)
     }
 
     /// `found` is the stream's head.
-    pub fn open_found(remote: &'a Remote, found: Option<StreamInfo>, replacing: bool) -> Result<Self, StreamError> {
+    pub fn open_found(
+        remote: &'a RemoteStream,
+        found: Option<StreamInfo>,
+        replacing: bool,
+    ) -> Result<Self, StreamError> {
         match Self::read_manifest(remote, found, replacing) {
             // The snapshot may have been replaced between two requests.
             Err(StreamError::NotFound { .. }) => Self::read_manifest(remote, remote.find()?, replacing),
@@ -118,7 +122,11 @@ impl<'a> Source<'a> {
         }
     }
 
-    fn read_manifest(remote: &'a Remote, found: Option<StreamInfo>, replacing: bool) -> Result<Self, StreamError> {
+    fn read_manifest(
+        remote: &'a RemoteStream,
+        found: Option<StreamInfo>,
+        replacing: bool,
+    ) -> Result<Self, StreamError> {
         let found = found.ok_or_else(|| StreamError::NotFound { url: remote.url() })?;
         // A bucket's head describes its snapshot too.
         let state = remote.stream.recent_state().filter(|state| state.head == found.head);

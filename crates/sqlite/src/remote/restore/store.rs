@@ -3,7 +3,7 @@
 
 use crate::formats::batch::chunks::{Chunk, ChunkId, Chunked, chunk_id, decode_index};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use bytes::Bytes;
 use highwater_base::{Digest, Offset};
 use highwater_client::Answer;
@@ -15,7 +15,7 @@ const CORRUPT_READS_MAX: u32 = 4;
 /// The chunks of one incarnation of a stream. A chunk that is missing or corrupt is `Damaged`.
 #[derive(Clone, Copy)]
 pub(crate) struct ChunkStore<'a> {
-    pub remote: &'a Remote,
+    pub remote: &'a RemoteStream,
     pub snapshots: Snapshots<'a>,
     /// The snapshot's offset, for errors.
     pub offset: Offset,
@@ -76,7 +76,7 @@ impl ChunkStore<'_> {
     }
 }
 
-pub(super) fn corrupt_snapshot(remote: &Remote, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
+pub(super) fn corrupt_snapshot(remote: &RemoteStream, offset: Offset, fault: impl std::fmt::Display) -> StreamError {
     let found = format!(
         "its snapshot is unreadable: {fault}. To replace it, run `highwater db snapshot FILE` on the writer's machine"
     );

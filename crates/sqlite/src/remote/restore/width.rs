@@ -3,7 +3,7 @@
 //! One restore of a process at a time is *wide*. Those of a directory run beside each other anyway, and would multiply
 //! the memory.
 
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ impl Width {
     pub const NARROW: Self = Self { is_wide: false };
 
     /// The widest that is available.
-    pub fn take(remote: &Remote) -> Self {
+    pub fn take(remote: &RemoteStream) -> Self {
         if remote.transport().is_prompt {
             return Self::NARROW;
         }
@@ -35,7 +35,7 @@ impl Width {
         if self.is_wide && last_read < QUICK_READ { FACTOR } else { 1 }
     }
 
-    pub fn workers(&self, remote: &Remote) -> u64 {
+    pub fn workers(&self, remote: &RemoteStream) -> u64 {
         remote.transport().workers_max * if self.is_wide { FACTOR } else { 1 }
     }
 }

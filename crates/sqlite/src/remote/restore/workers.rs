@@ -2,7 +2,7 @@
 
 use crate::local::bind::BindError;
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::sync_channel;
@@ -13,7 +13,7 @@ const HELD_BYTES_MAX: u64 = 32 << 20;
 /// Runs `job` for each of `items`, and passes the results to `done` on the calling thread, in any order. Starts no job
 /// after one has failed. `item_bytes` is the size of a chunk.
 pub(crate) fn for_each<I: Copy + Send + Sync, T: Send>(
-    remote: &Remote,
+    remote: &RemoteStream,
     items: &[I],
     item_bytes: u64,
     job: impl Fn(I) -> Result<T, StreamError> + Sync,

@@ -12,7 +12,7 @@ use crate::formats::record::encode_image;
 use crate::local::bind::BindError;
 use crate::local::engine::{Engine, Layout};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::restore::History;
 use crate::remote::restore::source::{Rebuilt, Report, Source};
 use highwater_base::{Millis, Offset};
@@ -32,7 +32,7 @@ pub(super) struct Attempt<'a> {
     pub engine: &'a Engine,
     pub disk: &'a Arc<dyn Disk>,
     pub layout: &'a Layout,
-    pub remote: &'a Remote,
+    pub remote: &'a RemoteStream,
     /// Durable, so that after a power loss the owner never has to read what retention removed.
     pub meta: &'a Meta,
     pub input: PolicyInput,

@@ -7,14 +7,13 @@ use crate::local::bind::BindError;
 use crate::local::engine::{Engine, wall};
 use crate::local::settings;
 use crate::local::shared::Lock;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::RestoreProgress;
 use crate::sys::json_file::read_json;
 use crate::sys::spawn::spawn;
 use highwater_base::Offset;
 use highwater_base::planted::{Bug, active};
-use highwater_client::backend::{Transport, buckets_for};
 use highwater_client::code::Code;
 use highwater_disk::Disk;
 use std::path::Path;
@@ -96,8 +95,7 @@ impl Scheduler {
     /// begin for `timeout`, and each may take as long as it makes progress. Returns whether a restore would work.
     pub fn repair(self: &Arc<Self>, timeout: Duration) -> bool {
         let url = self.engine.binding().url;
-        let Some(buckets) = buckets_for(&url) else { return true };
-        buckets.audit_once(&url);
+        self.engine.remote.audit_once(&url);
         let started = Instant::now();
         while needs_repair(&self.engine) && started.elapsed() < timeout {
             if self.is_due(true, true) {
@@ -108,7 +106,7 @@ impl Scheduler {
             while RUNNING.load(SeqCst) == std::process::id() && silence() < timeout {
                 std::thread::sleep(REPAIR_POLL);
             }
-            buckets.audit_once(&url);
+            self.engine.remote.audit_once(&url);
         }
         !needs_repair(&self.engine)
     }
@@ -118,7 +116,7 @@ impl Scheduler {
     }
 
     fn is_paced(&self) -> bool {
-        self.since_attempt_ms() < Transport::of(&self.engine.meta().binding.url).snapshot_pause_ms
+        self.since_attempt_ms() < self.engine.remote.transport.snapshot_pause_ms
     }
 
     fn is_due(&self, quiet: bool, may_examine: bool) -> bool {
@@ -207,7 +205,7 @@ fn attempt(
     let meta = engine.meta().clone();
     let result = client.or_remembered(&**disk, layout).and_then(|client| {
         engine.sync_meta().map_err(BindError::Io)?;
-        let remote = Remote::new(&meta.binding.url, client)?.owned_by(engine.clone());
+        let remote = RemoteStream::new(&meta.binding.url, client)?.owned_by(engine.clone());
         let is_last_writer = &|end| is_last_writer(engine, end);
         Attempt {
             engine,
@@ -240,10 +238,9 @@ fn is_last_writer(engine: &Engine, stream_end: Offset) -> bool {
     stream_end.0 <= progress.stream_end.0 + in_flight_bytes
 }
 
-/// A server repairs damage from its other replicas. In a bucket, only the owner's files can.
 fn needs_repair(engine: &Engine) -> bool {
     let url = engine.meta().binding.url.clone();
-    buckets_for(&url).is_some_and(|buckets| buckets.needs_repair(&url))
+    engine.remote.needs_repair(&url)
 }
 
 fn state(engine: &Engine) -> State {

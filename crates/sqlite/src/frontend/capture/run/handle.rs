@@ -22,7 +22,6 @@ use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
 use highwater_base::Millis;
-use highwater_client::backend::Transport;
 use highwater_client::code::Code;
 use highwater_disk::{File, OpenMode};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -276,9 +275,9 @@ impl Capture {
     pub fn ticket_for_response(&self) -> u64 {
         let ticket = self.ticket();
         // A wait can send to a server from its own thread, which is quicker.
-        let in_bucket =
-            self.shared.mirror.get().filter(|mirror| !Transport::of(&mirror.engine.meta().binding.url).is_prompt);
-        if let Some(mirror) = in_bucket {
+        if let Some(mirror) = self.shared.mirror.get()
+            && !mirror.engine.remote.transport.is_prompt
+        {
             let decision = Hold::new(ticket, u64::MAX).step(0, self.progress(&lock(&self.shared.queue)));
             if let Decision::AwaitStream(lsn) = decision {
                 self.request(mirror, lsn, Duration::ZERO);

@@ -7,7 +7,7 @@ use crate::frontend::capture::platform::os::is_on_other_mount;
 use crate::local::bind::{BindError, SecondCopy};
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::restore::source::{Report, Source};
 use crate::remote::restore::{RestoreMode, restore_from};
 use crate::sys::guard::lock;
@@ -25,7 +25,7 @@ pub(super) fn restore_mirror(
     report: Report<'_>,
 ) -> std::result::Result<u64, StreamError> {
     let Context { disk, mirror, .. } = context;
-    let remote = Remote::new(url, context.client())?;
+    let remote = RemoteStream::new(url, context.client())?;
     let found = remote.find_recent()?;
     if found.as_ref().is_some_and(|found| found.head.closed) {
         return Err(StreamError::Closed { url: url.to_owned() });

@@ -7,7 +7,7 @@ use crate::frontend::capture::context::{Context, Result};
 use crate::frontend::capture::mirror::history::Entry;
 use crate::local::bind::{Lineage, Restoring};
 use crate::local::engine::{Layout, PageNumber};
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::restore::source::{Rebuilt, Source};
 use std::io;
 use std::path::PathBuf;
@@ -43,7 +43,8 @@ fn replay_into_scratch(context: &Context, meta: &Meta, pages: &[PageNumber]) -> 
     let database_bytes = u64::from(meta.checkpoint.pages) * u64::from(meta.binding.page_size);
     context.require_space(database_bytes, "to compare it with the stream's history")?;
     let client = context.client().or_remembered(&*context.disk, &context.mirror)?;
-    let remote = Remote::new(&meta.binding.url, client)?.until(Instant::now().checked_add(context.options.timeout));
+    let remote =
+        RemoteStream::new(&meta.binding.url, client)?.until(Instant::now().checked_add(context.options.timeout));
     let mut source = Source::open(&remote)?;
     let last = meta.checkpoint.lsn;
     let first = last.saturating_sub(COMMITS_MAX).max(source.oldest_restorable().lsn).max(1);

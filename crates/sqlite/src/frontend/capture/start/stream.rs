@@ -12,7 +12,7 @@ use crate::local::engine::open::{Recovery, open_meta};
 use crate::remote::handover::standby::Standby;
 use crate::remote::handover::{self, CaughtUp, PrepareOptions, Prepared};
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::Remote;
+use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::restore::outage::Outage;
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
 use std::time::{Duration, Instant};
@@ -22,8 +22,8 @@ const SERVER_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) const RACE_PAUSE: Duration = Duration::from_millis(20);
 const UPLOAD_PAUSE: Duration = Duration::from_millis(500);
 
-pub(in crate::frontend::capture) fn remote(context: &Context, url: &str) -> Result<Remote> {
-    Ok(Remote::new(url, context.client())?.until(Instant::now().checked_add(context.options.timeout)))
+pub(in crate::frontend::capture) fn remote(context: &Context, url: &str) -> Result<RemoteStream> {
+    Ok(RemoteStream::new(url, context.client())?.until(Instant::now().checked_add(context.options.timeout)))
 }
 
 /// A start that goes on without its claim is fenced by the instance that it should replace. So it gives up early only
@@ -37,7 +37,7 @@ fn server_timeout(context: &Context) -> Duration {
 /// # Errors
 /// The stream cannot be read, or holds something else.
 pub fn holds_database(url: &str, options: &Options) -> std::result::Result<bool, CaptureError> {
-    let remote = Remote::new(url, options.client())?.until(Instant::now().checked_add(options.timeout));
+    let remote = RemoteStream::new(url, options.client())?.until(Instant::now().checked_add(options.timeout));
     let Some(found) = remote.find()? else { return Ok(false) };
     Ok(remote.holds_database(&found.head)?)
 }

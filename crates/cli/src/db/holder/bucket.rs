@@ -1,0 +1,210 @@
+//! Lists and describes the databases in a bucket, as a server does for its own.
+
+use super::interface::{Below, Holder, unusable_new_key};
+use crate::addresses;
+use crate::exit::{self, Status};
+use crate::stream_requests::{fetch_head, into_result, open};
+use anyhow::Result;
+use highwater_api::databases::{Contents, Database};
+use highwater_bucket::{Buckets, Error, Fault};
+use highwater_client::snapshot::Snapshots;
+use highwater_client::{From, Nodes, Read};
+use highwater_protect::{Contact, names};
+use highwater_server::bucket::read_key;
+use highwater_sqlite::batch::CONTENT_TYPE;
+use highwater_sqlite::capture::{DirectoryStream, WriterStream};
+use highwater_sqlite::catalog::Stored;
+use std::collections::BTreeSet;
+use std::io;
+use std::path::Path;
+
+/// Databases that are described at a time.
+const WORKERS: usize = 16;
+
+pub(super) struct InBucket<'a> {
+    pub url: &'a str,
+    pub buckets: &'static Buckets,
+}
+
+impl Holder for InBucket<'_> {
+    fn has_server(&self) -> bool {
+        false
+    }
+
+    fn contact(&self) -> Result<Contact> {
+        unless_mistaken(self.url, self.buckets.check_key(self.url))
+    }
+
+    fn contact_unless_denied(&self) -> Result<Result<Contact, String>> {
+        let Self { url, buckets } = self;
+        let read = buckets.check_key(url);
+        // A directory's probe would write into a bare mount point.
+        let written = if read.is_ok() && !url.starts_with("file://") { buckets.probe(url) } else { read.clone() };
+        if let Err(Error::Request(Fault::Denied(why))) = written {
+            return Ok(Err(why));
+        }
+        unless_mistaken(url, read).map(Ok)
+    }
+
+    fn probe(&self) -> Result<()> {
+        unless_mistaken(self.url, self.buckets.probe(self.url)).map(drop)
+    }
+
+    fn refuse_unused_key(&self) -> Result<()> {
+        Ok(())
+    }
+
+    fn use_new_key(&self, file: &Path) -> Result<()> {
+        let key = read_key(file).map_err(|error| unusable_new_key(file, &format!("{error:#}")))?;
+        self.buckets.use_key_below(self.url, key).map_err(|error| failure(self.url, &error))
+    }
+
+    fn streams_below(&self) -> Result<Below> {
+        let (databases, other_streams) = self.search()?;
+        let (own, others): (Vec<_>, Vec<_>) = databases.into_iter().partition(|it| it.path.is_empty());
+        let databases = others.into_iter().map(|database| (names::file_name(&database.path), database)).collect();
+        let other_streams = Some(other_streams.iter().map(|path| names::file_name(path)).collect());
+        Ok(Below { is_database: !own.is_empty(), databases, other_streams, catalogs: BTreeSet::new() })
+    }
+
+    fn describe(&self, databases: &mut [(String, Database)]) {
+        self.add_contents(databases.iter_mut().map(|(_, database)| database));
+    }
+
+    fn database(&self) -> Result<Option<Database>> {
+        let mut own = self.search()?.0.into_iter().find(|database| database.path.is_empty());
+        self.add_contents(own.iter_mut());
+        Ok(own)
+    }
+
+    /// The paths of the result are whole URLs.
+    fn list(&self) -> Result<Vec<Database>> {
+        let (mut databases, _) = self.search()?;
+        self.add_contents(databases.iter_mut());
+        for database in &mut databases {
+            database.path = self.url_of(database);
+        }
+        Ok(databases)
+    }
+
+    fn url_of_listed(&self, database: &Database) -> String {
+        database.path.clone()
+    }
+
+    fn read_head_ahead(&self) {
+        // The restore repeats a read that has failed.
+        drop(open(self.url, &Nodes::default()).map(|stream| stream.head()));
+    }
+
+    fn has_litestream_replica(&self) -> Result<bool> {
+        match self.buckets.has_litestream_replica(self.url) {
+            Err(error) if error.is_temporary() => Err(failure(self.url, &error)),
+            // A folder there that this user cannot read is no sign of a replica.
+            found => Ok(found.unwrap_or(false)),
+        }
+    }
+
+    fn abandon_remains(&self) -> bool {
+        // The start meets a failure again, and may be able to go on.
+        self.buckets.abandon_if_root_is_lost(self.url).unwrap_or(false)
+    }
+
+    fn finish_deletions(&self) -> Result<()> {
+        self.buckets.finish_deletions(self.url).map_err(|error| failure(self.url, &error))
+    }
+}
+
+/// Gives an error its URL and exit status.
+fn failure(url: &str, error: &Error) -> anyhow::Error {
+    match error {
+        // It names the URL itself, unless that holds a secret.
+        Error::Setup(text) => exit::with(Status::Wrong, text.clone()),
+        _ if error.is_mistake() => exit::with(Status::Wrong, format!("{url}: {error}")),
+        _ if error.is_temporary() => exit::with(Status::Later, format!("{url}: {error}")),
+        Error::NotFound => exit::with(Status::NotFound, format!("{url}: {error}")),
+        _ => exit::with(Status::Failed, format!("{url}: {error}")),
+    }
+}
+
+/// Fails for a mistake. An outage or damage is left to the command, which may be able to go on.
+fn unless_mistaken(url: &str, result: Result<(), Error>) -> Result<Contact> {
+    match result {
+        Err(error) if error.is_mistake() || matches!(error, Error::Request(Fault::Denied(_))) => {
+            Err(failure(url, &error))
+        }
+        Err(_) => Ok(Contact::Failed),
+        Ok(()) => Ok(Contact::Responded),
+    }
+}
+
+impl InBucket<'_> {
+    /// The databases without their contents, and the paths of the other streams. Paths are relative to the URL.
+    fn search(&self) -> Result<(Vec<Database>, Vec<String>)> {
+        let found = self.buckets.search(self.url).map_err(|error| failure(self.url, &error))?;
+        let paths = BTreeSet::from_iter(found.iter().map(|stream| format!("/{}", stream.path)));
+        let is_record = |path: &str| {
+            [WriterStream::SUFFIX, DirectoryStream::SUFFIX].iter().any(|suffix| path.ends_with(suffix))
+                || path.strip_suffix("/file-access").is_some_and(|database| paths.contains(database))
+        };
+        // A stream whose type is hidden by damage may be a database, and must not be left out of a restore.
+        let is_database = |stream: &highwater_bucket::Found| match &stream.content_type {
+            Ok(content_type) => content_type == CONTENT_TYPE,
+            Err(_) => !is_record(&format!("/{}", stream.path)),
+        };
+        let (databases, others): (Vec<_>, Vec<_>) = found.into_iter().partition(is_database);
+        let undescribed = |stream: highwater_bucket::Found| Database {
+            path: stream.path,
+            owner: None,
+            source: None,
+            branches: Vec::new(),
+            stored_bytes: 0,
+            deleted: false,
+            error: stream.content_type.err().map(|error| error.to_string()),
+            copies: Vec::new(),
+            contents: None,
+        };
+        Ok((databases.into_iter().map(undescribed).collect(), others.into_iter().map(|stream| stream.path).collect()))
+    }
+
+    /// The URL of a database from [`Self::search`].
+    fn url_of(&self, database: &Database) -> String {
+        addresses::below(self.url, &database.path).trim_end_matches('/').to_owned()
+    }
+
+    /// Adds the size and the contents of databases from [`Self::search`], or else the reason why not.
+    fn add_contents<'a>(&self, databases: impl Iterator<Item = &'a mut Database>) {
+        let mut databases = Vec::from_iter(databases);
+        let share = databases.len().div_ceil(WORKERS).max(1);
+        std::thread::scope(|scope| {
+            for databases in databases.chunks_mut(share) {
+                scope.spawn(move || {
+                    for database in databases {
+                        let url = self.url_of(database);
+                        database.stored_bytes = self.buckets.stored_bytes(&url).unwrap_or(0);
+                        match contents(&url) {
+                            Ok(contents) => database.contents = Some(contents),
+                            Err(error) => database.error = Some(format!("{error:#}")),
+                        }
+                    }
+                });
+            }
+        });
+    }
+}
+
+fn contents(url: &str) -> Result<Contents> {
+    let stream = open(url, &Nodes::default())?;
+    let incarnation = fetch_head(&stream)?.incarnation;
+    let snapshots = Snapshots::new(&stream, incarnation);
+    let state = into_result(&stream, snapshots.head())?;
+    // Without its snapshot, a stream can still be described if it has its whole history.
+    let manifest = state.offset.and_then(|_| snapshots.manifest().done());
+    let read = |at, bytes_max| {
+        let (from, bytes_max, incarnation) = (From::At(at), Some(bytes_max), Some(incarnation));
+        let answer = stream.read(&Read { from, bytes_max, leader: true, incarnation, wait_ms: None }).1;
+        into_result(&stream, answer).map(|response| response.body).map_err(io::Error::other)
+    };
+    let manifest = manifest.as_ref().map(|(_, bytes)| &bytes[..]);
+    let stored = Stored { retained: state.head.retained, next: state.head.next, manifest, read: &read };
+    Ok(stored.describe()?.into())
+}

@@ -14,6 +14,7 @@ use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_disk::SystemRandom;
 use highwater_objects::seal::{Key, Sealer};
 use highwater_objects::{FileSystem, Scheme, Store};
+use highwater_parallel::Jobs;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::path::{Path, PathBuf};
@@ -207,14 +208,8 @@ impl Buckets {
     /// ends the attempt.
     pub fn finish(&self) {
         let streams = owned(&self.streams);
-        std::thread::scope(|scope| {
-            for share in streams.chunks(streams.len().div_ceil(FINISH_THREADS).max(1)) {
-                let thread = std::thread::Builder::new().spawn_scoped(scope, move || finish(share));
-                if thread.is_err() {
-                    finish(share);
-                }
-            }
-        });
+        // Each share gives up by itself, so that one failed request does not cost every stream its record.
+        Jobs::new(FINISH_THREADS, streams.chunks(streams.len().div_ceil(FINISH_THREADS).max(1))).map(finish);
         let connections = Vec::from_iter(self.streams.locked().values().map(|stream| stream.connection.clone()));
         for connection in connections {
             connection.finish();

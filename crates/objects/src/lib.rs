@@ -14,7 +14,7 @@
 //! - No error repeats a part of a URL that can hold a secret.
 //!
 //! # Must not depend on
-//! Any workspace crate other than `base`.
+//! Any workspace crate other than `base` and `parallel`.
 
 #[cfg(feature = "cloud")]
 pub mod cloud;

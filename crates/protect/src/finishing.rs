@@ -1,7 +1,7 @@
 //! Finishes the captures of a run on a bounded number of threads.
 
 use crate::member::Database;
-use crate::pool;
+use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{CaptureError, Finished};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,7 +18,7 @@ pub(crate) fn finish_all(databases: &[Arc<Database>], timeout: Duration) -> Vec<
         database.capture.begin_finish();
     }
     let has_timed_out = AtomicBool::new(false);
-    pool::map(THREADS_MAX, Vec::from_iter(databases), |database| {
+    Jobs::new(THREADS_MAX, databases).map(|database| {
         let started = Instant::now();
         let limit = if has_timed_out.load(Ordering::SeqCst) { timeout.min(SHORT_TIMEOUT) } else { timeout };
         let result = database.capture.finish_within(limit);

@@ -45,7 +45,6 @@ pub mod names;
 mod notices;
 pub mod ownership;
 pub mod platform;
-mod pool;
 mod renames;
 mod rotation;
 mod run;

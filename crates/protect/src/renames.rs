@@ -11,8 +11,8 @@ use crate::config::DATABASES_MAX;
 use crate::error::{Error, Result};
 use crate::names::stream_url;
 use crate::ownership::Ownership;
-use crate::pool;
 use highwater_base::Lock as _;
+use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{Capture, Departure, Options, StreamEnd, WriterRecord};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -37,8 +37,8 @@ pub fn still_vacated(
     let wanted = Vec::from_iter(recorded.iter().filter(|(name, _)| is_wanted(name)));
     let check = |(name, end): (&String, &StreamEnd)| end.is_current(&stream_url(url, name), options);
     let mut renamed = BTreeMap::new();
-    for (is_current, (name, end)) in pool::map(THREADS_MAX, wanted.clone(), check).into_iter().zip(wanted) {
-        if is_current? {
+    for (is_current, (name, end)) in Jobs::new(THREADS_MAX, wanted.clone()).try_map(check)?.into_iter().zip(wanted) {
+        if is_current {
             renamed.insert(name.clone(), *end);
         }
     }

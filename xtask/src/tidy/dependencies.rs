@@ -38,10 +38,11 @@ const PURE: [(&str, &[&str]); 11] = [
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.
-const LAYERS: [&str; 31] = [
+const LAYERS: [&str; 32] = [
     "highwater-api",
     "highwater-base",
     "highwater-disk",
+    "highwater-parallel",
     "highwater-objects",
     "highwater-stream",
     "highwater-control",

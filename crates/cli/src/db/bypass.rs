@@ -32,7 +32,9 @@ pub(super) fn watch<T>(file: &Path, run: impl FnOnce() -> T) -> T {
         }
     };
     std::thread::scope(|scope| {
-        scope.spawn(watch);
+        if let Err(error) = std::thread::Builder::new().spawn_scoped(scope, watch) {
+            eprintln!("highwater: warning: writes without the extension are reported only at the end: {error}");
+        }
         let result = run();
         drop(running);
         result

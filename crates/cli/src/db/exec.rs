@@ -8,7 +8,7 @@ use super::local::disk;
 use super::{bypass, capture, captured, push, repair};
 use crate::exit::{self, Status};
 use crate::output::Progress;
-use anyhow::{Result, bail};
+use anyhow::{Context as _, Result, bail};
 use highwater_client::code::{Class, Code, Coded as _};
 use highwater_client::{Nodes, Options};
 use highwater_protect::supervisor::{STOP_GRACE, Supervisor};
@@ -111,7 +111,7 @@ fn run_with_restarts(
     client: &dyn Fn() -> ConnectOptions,
 ) -> Result<i32> {
     loop {
-        let (status, has_stopped) = run_until_stopped(supervisor, &arguments.command, file);
+        let (status, has_stopped) = run_until_stopped(supervisor, &arguments.command, file)?;
         if !has_stopped || !supervisor.begin_restart() {
             return Ok(status);
         }
@@ -128,7 +128,7 @@ fn run_with_restarts(
 }
 
 /// Runs the command, and ends it if the database stops. Returns its status, and whether the database has stopped.
-fn run_until_stopped(supervisor: &Supervisor, command: &[OsString], file: &Path) -> (i32, bool) {
+fn run_until_stopped(supervisor: &Supervisor, command: &[OsString], file: &Path) -> Result<(i32, bool)> {
     let (running, ended) = channel::<()>();
     let watch = move || {
         let still_runs_after = |pause| ended.recv_timeout(pause) == Err(RecvTimeoutError::Timeout);
@@ -144,11 +144,11 @@ fn run_until_stopped(supervisor: &Supervisor, command: &[OsString], file: &Path)
         handover::needs_restart(&*disk(), file)
     };
     std::thread::scope(|scope| {
-        let watcher = scope.spawn(watch);
+        let watcher = std::thread::Builder::new().spawn_scoped(scope, watch).context("cannot start a thread")?;
         let status =
             bypass::watch(file, || supervisor.run_and_stop_if(command, || handover::needs_restart(&*disk(), file)));
         drop(running);
-        (status, watcher.join().unwrap_or(false))
+        Ok((status, watcher.join().unwrap_or(false)))
     })
 }
 

@@ -4,10 +4,10 @@ use super::{captured, directory};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
+use highwater_parallel::Jobs;
 use highwater_sqlite::promote::Promoted;
 use serde_json::{Value, json};
 use std::path::Path;
-use std::thread;
 
 /// A promotion mostly waits for round trips.
 const THREADS: usize = 16;
@@ -22,13 +22,7 @@ pub fn run_all(folder: &Path, json: bool) -> Result<()> {
     let mut results = Vec::new();
     let mut failed = 0;
     let files = directory::find(folder)?;
-    let outcomes: Vec<_> = thread::scope(|scope| {
-        let parts = files.chunks(files.len().div_ceil(THREADS).max(1));
-        let threads = Vec::from_iter(
-            parts.map(|part| scope.spawn(move || Vec::from_iter(part.iter().map(|file| promote(file, json))))),
-        );
-        threads.into_iter().flat_map(|thread| thread.join().expect("a promotion does not panic")).collect()
-    });
+    let outcomes = Jobs::new(THREADS, &files).map(|file| promote(file, json));
     for (file, outcome) in files.into_iter().zip(outcomes) {
         results.push(outcome.unwrap_or_else(|error| {
             eprintln!("highwater: {}: {error:#}", file.display());

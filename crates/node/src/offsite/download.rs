@@ -5,10 +5,8 @@ use super::error::Error;
 use super::manifest::{Files, Range, length};
 use crate::api::offsite::History;
 use bytes::Bytes;
-use highwater_base::planted;
+use highwater_parallel::Jobs;
 use highwater_store::mirror::Source;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
 
 /// Ranges of one pack share a request up to this size. Each worker holds one.
 const REQUEST_BYTES_MAX: u64 = 4 << 20;
@@ -43,28 +41,11 @@ impl Bucket {
     /// Passes each range to `take`, in any order.
     pub(super) fn download(&self, history: History, ranges: &[Range], take: TakeRange<'_>) -> Result<(), Error> {
         let requests = requests(ranges);
-        let next = AtomicUsize::new(0);
-        let fetch_next = || {
-            let request = requests.get(next.fetch_add(1, Ordering::Relaxed))?;
-            let read = self.read_ranges(history, &Vec::from_iter(request.iter().map(|index| ranges[*index])));
-            Some(read.map(|read| Vec::from_iter(request.iter().copied().zip(read))))
+        let fetch = |request: &Vec<usize>| {
+            self.read_ranges(history, &Vec::from_iter(request.iter().map(|index| ranges[*index])))
         };
-        let mut take_all =
-            |read: Result<Vec<_>, Error>| read?.into_iter().try_for_each(|(index, bytes)| take(index, bytes));
-        let workers = self.workers.min(requests.len());
-        if workers <= 1 {
-            return std::iter::from_fn(fetch_next).try_for_each(take_all);
-        }
-        std::thread::scope(|scope| {
-            let (sender, results) = mpsc::sync_channel(workers);
-            for _ in 0..workers {
-                let sender = sender.clone();
-                scope.spawn(planted::inherit(
-                    move || while fetch_next().is_some_and(|read| sender.send(read).is_ok()) {},
-                ));
-            }
-            drop(sender);
-            results.into_iter().try_for_each(&mut take_all)
+        Jobs::new(self.workers, &requests).run(fetch, |position, read| {
+            requests[position].iter().zip(read).try_for_each(|(index, bytes)| take(*index, bytes))
         })
     }
 

@@ -84,6 +84,7 @@ impl CloudStore {
             Scheme::Azure => azure::connect(setup)?,
             Scheme::File => bail!("a directory is not a provider's bucket"),
         };
+        highwater_parallel::require_spare_thread().context("cannot start a thread")?;
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
         Ok(Self {
             provider,

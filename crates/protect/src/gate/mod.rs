@@ -76,7 +76,14 @@ impl Gates {
         if self.is_empty() {
             return Ok(());
         }
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().thread_name("gate-wait").build()?;
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .thread_name("gate-wait")
+            .thread_keep_alive(Duration::MAX)
+            .build()?;
+        // Tokio panics if it has no thread for a wait and cannot start one. With one that stays, it queues the wait.
+        highwater_parallel::require_spare_thread().map_err(Error::no_thread)?;
+        drop(runtime.spawn_blocking(|| ()));
         let entered = runtime.enter();
         let holds = Arc::new(Holds::start(captures, waits, self.timeout, self.max_wait));
         for gate in &self.gates {

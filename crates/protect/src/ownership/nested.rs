@@ -4,6 +4,7 @@ use super::{Mark, admit, record_at};
 use crate::config::Listing;
 use crate::error::{Error, Result};
 use crate::names::stream_url;
+use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord, WriterStream};
 use std::collections::BTreeSet;
 
@@ -42,25 +43,13 @@ pub fn owners_below(url: &str, listing: &Listing, options: &Options) -> std::res
     let folders = folders.chain(listing.catalogs.iter().map(String::as_str).filter(|name| !name.is_empty()));
     let folders = BTreeSet::from_iter(folders.filter(|name| may_have(name, DirectoryStream::SUFFIX)));
     let files = listing.databases.iter().map(String::as_str).filter(|name| may_have(name, WriterStream::SUFFIX));
-    let candidates = Vec::from_iter(folders.iter().copied().chain(files));
-    let look_up = |names: &[&str]| {
-        let mut owners = Vec::new();
-        for name in names {
-            match owner(url, name, folders.contains(name), options) {
-                Ok(owner) => owners.extend(owner),
-                Err(error) if error.is_outage() => return Err(error),
-                // The start of that database reports what is wrong with its URL.
-                Err(_) => {}
-            }
-        }
-        Ok(owners)
+    let look_up = |name: &str| match owner(url, name, folders.contains(name), options) {
+        Err(error) if error.is_outage() => Err(error),
+        // The start of that database reports what is wrong with its URL.
+        found => Ok(found.unwrap_or(None)),
     };
-    let shares = candidates.chunks(candidates.len().div_ceil(WORKERS).max(1));
-    let mut owners = Vec::new();
-    for found in crate::pool::map(WORKERS, shares.collect(), look_up) {
-        owners.extend(found?);
-    }
-    Ok(owners)
+    let owners = Jobs::new(WORKERS, folders.iter().copied().chain(files)).try_map(look_up)?;
+    Ok(owners.into_iter().flatten().collect())
 }
 
 fn owner(directory_url: &str, name: &str, is_folder: bool, options: &Options) -> Result<Option<Owner>> {

@@ -17,12 +17,12 @@ use crate::error::{Error, Result};
 use crate::files::Opening;
 use crate::member::{Database, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
-use crate::pool;
 use crate::tree::Tree;
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
 use directory::DirectoryStart;
 use highwater_base::Lock as _;
+use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, awaits_first_upload};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -128,7 +128,7 @@ impl Start<'_> {
     fn start_all(&self, planned: Vec<Planned>) -> Result<()> {
         let starts_asleep = planned.len() > AWAKE_MAX;
         let is_refused = AtomicBool::new(false);
-        let decided = pool::map(WORKING_MAX, planned, |it| {
+        let decided = Jobs::new(WORKING_MAX, planned).map(|it| {
             if is_refused.load(Ordering::SeqCst) {
                 return None;
             }
@@ -137,7 +137,7 @@ impl Start<'_> {
             Some(decided)
         });
         let may_claim = || !is_refused.load(Ordering::SeqCst) && self.enter().is_ok();
-        let results = pool::map(WORKING_MAX, decided.into_iter().flatten().collect(), |decided| -> Result<_> {
+        let results = Jobs::new(WORKING_MAX, decided.into_iter().flatten()).map(|decided| -> Result<_> {
             let (launch, pending) = decided?;
             let capture = pending.claim(&may_claim)?;
             Ok(capture.map(|capture| self.launcher.complete(launch, capture)))

@@ -172,12 +172,12 @@ impl Rollback {
         let previous = report.commit;
         let (running, ended) = channel::<()>();
         std::thread::scope(|scope| {
-            scope.spawn(move || {
+            std::thread::Builder::new().spawn_scoped(scope, move || {
                 while ended.recv_timeout(HEARTBEAT) == Err(RecvTimeoutError::Timeout) {
                     drop(copies::send(&once, report.clone(), 0));
                 }
                 drop(copies::send(&once, Report { intent: Intent::Close, ..report }, 0));
-            });
+            })?;
             let _running = running;
             self.commit_earlier(&remote, previous, progress)
         })

@@ -8,14 +8,12 @@ use crate::db::{captured, status};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
-use highwater_base::Lock as _;
 use highwater_client::{Nodes, Options};
+use highwater_parallel::Jobs;
 use highwater_sqlite::engine::Inspection;
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
-use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 /// Databases that are pushed at the same time.
@@ -23,9 +21,12 @@ const WORKERS: usize = 8;
 /// The time that a database gets before the others are tried, so that blocked ones do not keep them waiting.
 const FIRST_TURN: Duration = Duration::from_secs(10);
 
-struct Turn {
-    file: PathBuf,
-    is_first: bool,
+/// How a database's turn has ended.
+enum Turn {
+    NothingPending,
+    /// The database gets another turn after the others.
+    Postponed,
+    Ended(Result<Sent>),
 }
 
 /// Sends what each database has pending. One that fails does not stop the others.
@@ -47,37 +48,38 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
     }
     let total = files.len();
     let deadline = timeout_s.and_then(|seconds| Instant::now().checked_add(Duration::from_secs(seconds)));
-    let turns = Mutex::new(VecDeque::from_iter(files.into_iter().map(|file| Turn { file, is_first: true })));
-    let results = Mutex::new(Vec::new());
-    let next_turn = || turns.locked().pop_front();
-    let work = || {
-        while let Some(Turn { file, is_first }) = next_turn() {
-            let started = Instant::now();
-            let left = deadline.map(|deadline| deadline.saturating_duration_since(started));
-            let is_short = is_first && left.is_none_or(|left| left > FIRST_TURN);
-            let Some(result) = push_one(&file, if is_short { Some(FIRST_TURN) } else { left }, nodes).transpose()
-            else {
-                continue;
-            };
-            match &result {
-                Err(error) if is_short && started.elapsed() >= FIRST_TURN && exit::is(error, Status::Later) => {
-                    eprintln!("highwater: {}: will try again after the others: {error:#}", file.display());
-                    turns.locked().push_back(Turn { file, is_first: false });
-                    continue;
-                }
-                Err(error) => eprintln!("highwater: {}: {error:#}", file.display()),
-                Ok(sent) if !json => println!("{}: {}", file.display(), sent.summary()),
-                Ok(_) => {}
+    let take_turn = |file: &Path, is_first: bool| {
+        let started = Instant::now();
+        let left = deadline.map(|deadline| deadline.saturating_duration_since(started));
+        let is_short = is_first && left.is_none_or(|left| left > FIRST_TURN);
+        let timeout = if is_short { Some(FIRST_TURN) } else { left };
+        let Some(result) = push_one(file, timeout, nodes).transpose() else { return Turn::NothingPending };
+        match &result {
+            Err(error) if is_short && started.elapsed() >= FIRST_TURN && exit::is(error, Status::Later) => {
+                eprintln!("highwater: {}: will try again after the others: {error:#}", file.display());
+                return Turn::Postponed;
             }
-            results.locked().push((file, result));
+            Err(error) => eprintln!("highwater: {}: {error:#}", file.display()),
+            Ok(sent) if !json => println!("{}: {}", file.display(), sent.summary()),
+            Ok(_) => {}
         }
+        Turn::Ended(result)
     };
-    std::thread::scope(|scope| {
-        for _ in 0..WORKERS {
-            scope.spawn(work);
+    let mut waiting = Vec::from_iter(files);
+    let mut results = Vec::new();
+    for is_first in [true, false] {
+        let files = std::mem::take(&mut waiting);
+        let turns = Jobs::new(WORKERS, &files).map(|file| take_turn(file, is_first));
+        for (file, turn) in files.into_iter().zip(turns) {
+            match turn {
+                Turn::NothingPending => {}
+                Turn::Postponed => waiting.push(file),
+                Turn::Ended(result) => results.push((file, result)),
+            }
         }
-    });
-    report_push(results.into_inner().unwrap_or_else(PoisonError::into_inner), total, json)
+    }
+    assert!(waiting.is_empty(), "only a first turn is postponed");
+    report_push(results, total, json)
 }
 
 /// Returns `None`, without a request, if nothing is pending.

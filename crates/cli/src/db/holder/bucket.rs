@@ -9,6 +9,7 @@ use highwater_api::databases::{Contents, Database};
 use highwater_bucket::{Buckets, Error, Fault};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{From, Nodes, Read};
+use highwater_parallel::Jobs;
 use highwater_protect::{Contact, names};
 use highwater_server::bucket::read_key;
 use highwater_sqlite::batch::CONTENT_TYPE;
@@ -173,20 +174,12 @@ impl InBucket<'_> {
 
     /// Adds the size and the contents of databases from [`Self::search`], or else the reason why not.
     fn add_contents<'a>(&self, databases: impl Iterator<Item = &'a mut Database>) {
-        let mut databases = Vec::from_iter(databases);
-        let share = databases.len().div_ceil(WORKERS).max(1);
-        std::thread::scope(|scope| {
-            for databases in databases.chunks_mut(share) {
-                scope.spawn(move || {
-                    for database in databases {
-                        let url = self.url_of(database);
-                        database.stored_bytes = self.buckets.stored_bytes(&url).unwrap_or(0);
-                        match contents(&url) {
-                            Ok(contents) => database.contents = Some(contents),
-                            Err(error) => database.error = Some(format!("{error:#}")),
-                        }
-                    }
-                });
+        Jobs::new(WORKERS, databases).map(|database| {
+            let url = self.url_of(database);
+            database.stored_bytes = self.buckets.stored_bytes(&url).unwrap_or(0);
+            match contents(&url) {
+                Ok(contents) => database.contents = Some(contents),
+                Err(error) => database.error = Some(format!("{error:#}")),
             }
         });
     }

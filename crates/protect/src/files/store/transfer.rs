@@ -6,11 +6,9 @@ use crate::error::Result;
 use crate::files::cut::{Upload, Uploaded};
 use crate::files::entry::{Chunk, Content, INLINE_BYTES_MAX, divide, ranges};
 use crate::files::local::disk::Pin;
-use crate::pool;
-use highwater_base::Lock as _;
+use highwater_parallel::Jobs;
 use std::io;
 use std::ops::Range;
-use std::sync::{Condvar, Mutex, OnceLock, PoisonError};
 
 /// The chunks that one transfer holds. Each is copied once more on its way.
 const HELD_BYTES_MAX: u64 = 16 << 20;
@@ -22,19 +20,7 @@ pub(crate) fn for_each<T: Send, R: Send>(
     work: impl Fn(T) -> Result<R> + Sync,
 ) -> Result<Vec<R>> {
     let requests = store.remote.stream().transport().file_requests_max;
-    let (held, freed, failure) = (Mutex::new(0), Condvar::new(), OnceLock::new());
-    let results = pool::map(requests, items, |(bytes, item)| {
-        let is_full = |held: &mut u64| *held > 0 && *held + bytes > HELD_BYTES_MAX;
-        *freed.wait_while(held.locked(), is_full).unwrap_or_else(PoisonError::into_inner) += bytes;
-        let result = failure.get().cloned().map_or_else(|| work(item), Err);
-        if let Err(error) = &result {
-            failure.get_or_init(|| error.clone());
-        }
-        *held.locked() -= bytes;
-        freed.notify_all();
-        result
-    });
-    results.into_iter().collect()
+    Jobs::sized(requests, HELD_BYTES_MAX, items).try_map(work)
 }
 
 /// An error of the outer result is the store's, and an inner one the file's.

@@ -11,7 +11,7 @@ use highwater_client::code::{Code, Coded as _};
 use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{Answer, Append, Key, Outcome, ProducerRejection, Rejection, Written};
 use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID};
-use highwater_sqlite::capture::{CatalogStream, Options};
+use highwater_sqlite::capture::{CatalogStream, Deadline, Options};
 use std::collections::HashSet;
 use std::ops::Range;
 use std::sync::atomic::Ordering::SeqCst;
@@ -23,7 +23,6 @@ use std::time::Duration;
 const CLAIMS_MAX: usize = 8;
 /// While the program runs, a failure is reported after this time.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 /// Keeps chunks from being collected before the catalog names them.
 #[derive(Default)]
@@ -126,24 +125,26 @@ impl Writer {
     /// Repeats `attempt` until it succeeds or cannot, if the writer is [persisting](Self::persisting).
     pub fn persist<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let Some(activity) = &self.activity else { return attempt() };
+        let may_pass = |error: &Error| !is_final(error) && !activity.is_abandoned.load(SeqCst);
+        let operation = || match attempt() {
+            Err(error) if may_pass(&error) && !error.is_outage() && self.has_moved() => Err(Error::TakenOver),
+            result => result,
+        };
         let mut has_failed = false;
-        loop {
-            let error = match attempt() {
-                Err(error) if !is_final(&error) && !activity.is_abandoned.load(SeqCst) => error,
-                result => {
-                    activity.trouble.locked().take_if(|_| has_failed);
-                    activity.progress.fetch_add(1, SeqCst);
-                    return result;
-                }
-            };
-            // That is how `db move` leaves it.
-            if !error.is_outage() && self.store.remote.head().is_ok_and(|head| head.is_some_and(|it| it.closed)) {
-                return Err(Error::TakenOver);
-            }
+        let result = Deadline::after(Duration::MAX).repeat(operation, may_pass, |error| {
             has_failed = true;
             *activity.trouble.locked() = Some(error);
-            std::thread::sleep(RETRY_PAUSE);
+        });
+        if has_failed {
+            *activity.trouble.locked() = None;
         }
+        activity.progress.fetch_add(1, SeqCst);
+        result
+    }
+
+    /// `db move` leaves the old stream closed.
+    fn has_moved(&self) -> bool {
+        self.store.remote.head().is_ok_and(|head| head.is_some_and(|it| it.closed))
     }
 
     /// Begins the next epoch, unless another writer has.

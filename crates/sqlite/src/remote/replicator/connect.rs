@@ -2,6 +2,7 @@
 //! restore and verify.
 
 use super::errors::StreamError;
+use super::retry::{Next, Retries};
 use super::setup;
 use crate::formats::batch::{CONTENT_TYPE, Opening, opening};
 use crate::formats::meta::Meta;
@@ -9,7 +10,7 @@ use crate::local::bind::BoundStream;
 use crate::local::engine::Engine;
 use crate::remote::replicator::nodes::ConnectOptions;
 use crate::sys::guard::lock;
-use highwater_base::{Backoff, Incarnation, Millis, Offset, Random};
+use highwater_base::{Incarnation, Millis, Offset};
 use highwater_client::backend::{State, Transport};
 use highwater_client::code::Code;
 use highwater_client::snapshot::Snapshots;
@@ -21,16 +22,12 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// Attempts per request. With a backoff from 100 ms to 2 s, this outlasts a leader change and reports a dead server
-/// within half a minute.
-pub(crate) const ATTEMPTS_MAX: u32 = 12;
 const RETRY_AFTER_MS_MAX: u64 = 60_000;
 
 /// A client for one remote stream, with its retry limits.
 #[derive(Clone)]
 pub(crate) struct RemoteStream {
     pub(crate) stream: Stream,
-    attempts_max: u32,
     /// The time after which no further attempt is made.
     deadline: Option<Instant>,
     /// The database whose epoch snapshot requests state.
@@ -57,13 +54,7 @@ impl RemoteStream {
     pub(crate) fn new(url: &str, client: ConnectOptions) -> Result<Self, StreamError> {
         let url = StreamUrl::parse(url)?;
         let stream = Stream::new(Arc::new(client.connect()?), url);
-        Ok(Self {
-            stream,
-            attempts_max: ATTEMPTS_MAX,
-            deadline: None,
-            owner: None,
-            retry_at: Arc::new(Mutex::new(Instant::now())),
-        })
+        Ok(Self { stream, deadline: None, owner: None, retry_at: Arc::new(Mutex::new(Instant::now())) })
     }
 
     /// The same stream, over the connections of `other`.
@@ -292,39 +283,26 @@ impl RemoteStream {
 
     /// Retries an idempotent request while its error is temporary.
     pub(crate) fn with_retries<T>(&self, mut attempt: impl FnMut() -> Answer<T>) -> Result<Answer<T>, StreamError> {
-        let mut random = SystemRandom;
-        for attempts in 1.. {
+        let mut retries = Retries::new(self.transport(), self.deadline);
+        loop {
             let answer = attempt();
             if answer.cause() == Some(Cause::NoResponse)
                 && let Some((code, found)) = setup::mistake(self.stream.client())
             {
                 return Err(StreamError::refused(code, self.url(), found));
             }
-            let is_temporary = match &answer.outcome {
-                // An unrecognized 2xx response is probably an unrelated web page, so try only three times.
-                Outcome::Unknown => answer.cause() != Some(Cause::Unrecognized) || attempts < 3,
-                Outcome::Refused(_) => answer.cause() == Some(Cause::Unavailable),
-                _ => false,
-            };
-            if !is_temporary {
-                return Ok(answer);
+            let next = retries.after(&answer, Instant::now(), &mut SystemRandom);
+            if next != Next::Return
+                && let Some(requested_ms @ 1..) = answer.retry_after_ms
+            {
+                *lock(&self.retry_at) = Instant::now() + Duration::from_millis(requested_ms.min(RETRY_AFTER_MS_MAX));
             }
-            let requested_delay_ms = answer.retry_after_ms.unwrap_or(0).min(RETRY_AFTER_MS_MAX);
-            if requested_delay_ms > 0 {
-                *lock(&self.retry_at) = Instant::now() + Duration::from_millis(requested_delay_ms);
+            match next {
+                Next::Return => return Ok(answer),
+                Next::GiveUp => return Err(self.rejection(&answer)),
+                Next::RepeatAfter(pause) => thread::sleep(pause),
             }
-            let is_past_deadline = self.deadline.is_some_and(|deadline| Instant::now() >= deadline);
-            let is_outage = answer.cause() != Some(Cause::Damaged);
-            let waits_for_deadline = is_outage && self.deadline.is_some() && self.transport().outlasts_outages;
-            if is_past_deadline || (attempts >= self.attempts_max && !waits_for_deadline) {
-                return Err(self.rejection(&answer));
-            }
-            let bound = Backoff { min: 100, max: 2_000 }.delay(attempts);
-            // A person or a transaction waits for this attempt.
-            let requested_delay_ms = requested_delay_ms.min(10_000);
-            thread::sleep(Duration::from_millis((bound / 2 + random.below(bound / 2)).max(requested_delay_ms)));
         }
-        Err(StreamError::Unreachable { url: self.url(), found: String::new() })
     }
 
     pub(crate) fn rejection<T>(&self, answer: &Answer<T>) -> StreamError {

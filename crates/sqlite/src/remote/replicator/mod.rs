@@ -14,6 +14,7 @@ pub(crate) mod pacer;
 mod perform;
 mod replication;
 pub(crate) mod report;
+pub(crate) mod retry;
 pub(crate) mod setup;
 mod staging;
 pub(crate) mod threads;

@@ -3,7 +3,8 @@
 //! The server fails a whole read if any of its bytes is corrupt, so the reads narrow down on the first of those.
 
 use crate::remote::replicator::StreamError;
-use crate::remote::replicator::connect::{ATTEMPTS_MAX, RemoteStream};
+use crate::remote::replicator::connect::RemoteStream;
+use crate::remote::replicator::retry::ATTEMPTS_MAX;
 use highwater_base::{Incarnation, Offset};
 use highwater_client::ReadResponse;
 

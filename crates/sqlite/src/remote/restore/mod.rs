@@ -5,7 +5,6 @@ mod download;
 mod history;
 mod image;
 mod intact;
-pub(crate) mod outage;
 #[doc(hidden)]
 pub mod resume;
 pub(crate) mod source;

@@ -1,11 +1,8 @@
 //! Runs the transfers of chunks on a few threads.
 
-use crate::local::bind::BindError;
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::RemoteStream;
-use std::sync::atomic::AtomicUsize;
-use std::sync::atomic::Ordering::SeqCst;
-use std::sync::mpsc::sync_channel;
+use highwater_parallel::Jobs;
 
 /// Bytes of pages that all workers hold. Each also holds them compressed, and once more while it verifies them.
 const HELD_BYTES_MAX: u64 = 32 << 20;
@@ -30,33 +27,9 @@ pub(super) fn for_each_on<I: Copy + Send + Sync, T: Send>(
     job: impl Fn(I) -> Result<T, StreamError> + Sync,
     mut done: impl FnMut(I, T),
 ) -> Result<(), StreamError> {
-    let workers = (HELD_BYTES_MAX / item_bytes.max(1)).clamp(1, workers_max) as usize;
-    let next = AtomicUsize::new(0);
-    std::thread::scope(|scope| {
-        let (sender, results) = sync_channel(0);
-        for _ in 0..workers.min(items.len()) {
-            let (sender, next, job) = (sender.clone(), &next, &job);
-            let work = move || {
-                while let Some(item) = items.get(next.fetch_add(1, SeqCst)) {
-                    let result = job(*item);
-                    if result.is_err() {
-                        next.store(items.len(), SeqCst);
-                    }
-                    if sender.send((*item, result)).is_err() {
-                        return;
-                    }
-                }
-            };
-            std::thread::Builder::new().spawn_scoped(scope, work).map_err(BindError::Io)?;
-        }
-        drop(sender);
-        let mut failure = None;
-        for (item, result) in results {
-            match result {
-                Ok(value) => done(item, value),
-                Err(error) => failure = failure.or(Some(error)),
-            }
-        }
-        failure.map_or(Ok(()), Err)
+    let jobs = Jobs::sized(workers_max as usize, HELD_BYTES_MAX, items.iter().map(|item| (item_bytes, *item)));
+    jobs.run(job, |position, result| {
+        done(items[position], result);
+        Ok(())
     })
 }

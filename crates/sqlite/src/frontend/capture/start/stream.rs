@@ -13,8 +13,9 @@ use crate::remote::handover::standby::Standby;
 use crate::remote::handover::{self, CaughtUp, PrepareOptions, Prepared};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::RemoteStream;
-use crate::remote::restore::outage::Outage;
+use crate::remote::replicator::retry::Deadline;
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
+use highwater_client::code::{Class, Coded as _};
 use std::time::{Duration, Instant};
 
 /// How long a database with a mirror waits for the server before it starts anyway.
@@ -94,17 +95,20 @@ pub(super) enum CatchUp {
 pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> Result<CatchUp> {
     let options = PrepareOptions { timeout: server_timeout(context), ..PrepareOptions::default() };
     let started = Instant::now();
-    let mut outage = Outage::new(url, context.options.timeout);
+    let deadline = Deadline::for_outage(url, context.options.timeout);
     loop {
         let path = &context.mirror.database;
         let mut report = |at: RestoreProgress| {
-            outage.record_progress(at);
+            deadline.record_progress(at.bytes_total.saturating_sub(at.bytes));
             context.progress("restoring", at.bytes, at.bytes_total);
         };
-        let prepared = match before {
+        let prepare = || match before {
             Some(_) => handover::prepare_with(&context.disk, path, url, options, &|| context.client(), &mut report),
             None => restore_mirror(context, url, &mut report).map(Prepared::Restored),
         };
+        let announce = |error| context.notice(format!("still waiting for its stream: {error}"));
+        // Each attempt keeps what the one before it has downloaded.
+        let prepared = deadline.repeat(prepare, |error| error.class() == Class::Outage, announce);
         match (prepared, before) {
             // Another machine has claimed a new stream, and is sending the database.
             (Err(StreamError::Empty { .. }), _) if started.elapsed() < options.timeout.min(SERVER_TIMEOUT) => {
@@ -112,11 +116,6 @@ pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> R
                 continue;
             }
             (Ok(Prepared::Replaced), _) | (Err(StreamError::Replaced { .. }), Some(_)) => return Ok(CatchUp::Replaced),
-            (Err(error), _) if outage.may_end_in_time(&error) => {
-                context.notice(format!("still waiting for its stream: {error}"));
-                std::thread::sleep(UPLOAD_PAUSE);
-                continue;
-            }
             (Err(error), _) => return Err(error.into()),
             (Ok(Prepared::Unchecked(why)), _) => {
                 context.notice(format!("starting, although it may be behind its stream: {why}"));

@@ -91,7 +91,12 @@ fn import_cycles_stay_within_a_module_and_its_children() {
 #[test]
 fn these_folders_have_no_cycle_at_all() {
     let crates = crates();
-    for (directory, folder) in [("crates/cli", "pds"), ("crates/node", "services/streams"), ("crates/sim", "")] {
+    for (directory, folder) in [
+        ("crates/cli", "pds"),
+        ("crates/node", "services/streams"),
+        ("crates/sim", ""),
+        ("crates/sqlite", "frontend/capture"),
+    ] {
         let graph = graph(&crates[directory]);
         let modules = Vec::from_iter(graph.keys().filter(|module| module.join("/").starts_with(folder)));
         assert!(!modules.is_empty(), "{directory} has no {folder}");

@@ -1,6 +1,7 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
 use super::decide::stray::Overwriting;
+pub(super) use super::options::{CaptureError, Event, Options, Result};
 use super::platform::OsFiles;
 use super::platform::os::Identity;
 use super::setup::{ClaimGuard, FileGuard, Predecessor, Setup};
@@ -13,7 +14,6 @@ use crate::local::engine::{Layout, OpenError};
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::sys::guard::lock;
 use crate::sys::permissions::DatabaseDisk;
-use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded as _};
 use highwater_disk::{Disk, File, OpenMode};
 use std::fmt::Display;
@@ -24,53 +24,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-/// Why a database cannot be captured.
-pub type CaptureError = crate::remote::repair::RepairError;
-pub(super) type Result<T> = std::result::Result<T, CaptureError>;
-
 const LOCK_RETRY: Duration = Duration::from_millis(20);
-
-/// What capture reports while it works.
-#[derive(Debug)]
-#[non_exhaustive]
-pub enum Event {
-    /// A line for the log, about this file.
-    Notice(PathBuf, String),
-    /// Capture has paused for this reason, and will try again.
-    Paused(String),
-    /// A long step, with the bytes done and in all.
-    Progress(&'static str, u64, u64),
-    /// Capture cannot continue, so the application must be stopped. `Capture::finish` returns the reason.
-    Stopped,
-}
-
-/// How a database is captured.
-#[derive(Clone)]
-pub struct Options {
-    /// Further nodes of the cluster.
-    pub nodes: Option<Nodes>,
-    /// Replicate the file even if it does not continue the stream.
-    pub adopt: bool,
-    /// How long to wait for the server, and for other processes' locks.
-    pub timeout: Duration,
-    /// Bytes of commits that may wait for the server before capture pauses.
-    pub max_pending_bytes: u64,
-    /// Called on any thread.
-    pub report: Arc<dyn Fn(Event) + Send + Sync>,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        let max_pending_bytes = crate::local::engine::OpenOptions::default().max_pending_bytes;
-        Self { nodes: None, adopt: false, timeout: Duration::from_secs(10), max_pending_bytes, report: Arc::new(drop) }
-    }
-}
-
-impl Options {
-    pub(super) fn client(&self) -> ConnectOptions {
-        ConnectOptions { client: highwater_client::Options::from_environment(), nodes: self.nodes.clone() }
-    }
-}
 
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -262,7 +216,7 @@ impl Context {
             }
         }
         let open = || self.disk.open(&self.folder.join("lock"), OpenMode::Create);
-        let file = super::folder::with_write_access(self, open).map_err(io_error)?;
+        let file = super::entries::with_write_access(&self.folder, open).map_err(io_error)?;
         let started = Instant::now();
         while !file.try_lock_range(0, 1)? {
             if started.elapsed() >= self.options.timeout {

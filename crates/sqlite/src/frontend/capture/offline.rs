@@ -11,6 +11,7 @@ use super::mirror::state::State;
 use super::mirror::{self, Mirror};
 use super::platform::os::Identity;
 use super::recovery;
+use super::start::copying;
 use super::start::install::{self, Replacement};
 use super::start::reconcile::{self, Plan};
 use crate::formats::first_page::has_other_page_size;
@@ -195,7 +196,7 @@ pub(super) fn move_from_extension(context: &Context, url: &str) -> Result<()> {
     }
     mirror::recover_bound(context, source, &mut |_, _| Ok(()))?;
     let _locks = (lock_process(&**disk, source)?, lock_database(&**disk, source)?);
-    install::copy(context, &source.database, &mirror.database)?;
+    copying::copy(context, &source.database, &mirror.database)?;
     State::following(context, Identity::at(&source.database)).save(context)?;
     // A mirror must never become a standby while the application runs.
     remove_if_exists(&**disk, &source.role())?;

@@ -1,12 +1,9 @@
 //! How far back a captured database can be restored. The mirror has the setting, and each claim records it.
 
 use super::context::Context;
+use super::options::Retention;
 use crate::local::settings;
 use std::io;
-
-/// A point-in-time window in milliseconds. `None` keeps all history.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Retention(pub Option<u64>);
 
 impl Retention {
     /// That of the mirror, if it has the setting.

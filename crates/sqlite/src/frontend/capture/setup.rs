@@ -1,6 +1,6 @@
 //! How a capture is used, besides its options.
 
-use super::context::CaptureError;
+use super::options::CaptureError;
 use super::stream_end::StreamEnd;
 use crate::formats::meta::Meta;
 use crate::local::bind::BoundStream;

@@ -1,6 +1,6 @@
 //! Tells whether a stream has changed since its database was renamed or deleted (`docs/formats/capture.md`).
 
-use super::context::{CaptureError, Options};
+use super::options::{CaptureError, Options};
 use crate::formats::meta::{Checkpoint, Meta};
 use crate::remote::replicator::connect::RemoteStream;
 use serde::{Deserialize, Serialize};

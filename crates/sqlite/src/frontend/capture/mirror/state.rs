@@ -4,7 +4,7 @@
 use crate::formats::meta::Meta;
 use crate::frontend::capture::access::{Access, Handling};
 use crate::frontend::capture::context::{Context, Result};
-use crate::frontend::capture::folder;
+use crate::frontend::capture::entries::with_write_access;
 use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::local::bind::{Lineage, bound_to};
 use crate::local::engine::open::bytes_of;
@@ -83,7 +83,7 @@ impl State {
     pub fn save(&self, context: &Context) -> io::Result<()> {
         let text = serde_json::to_string(&Self { version: VERSION, ..self.clone() })?;
         let write = || settings::replace(&*context.disk, &context.folder.join(FILE), &text);
-        folder::with_write_access(context, write)
+        with_write_access(&context.folder, write)
     }
 
     pub fn update(context: &Context, change: impl FnOnce(&mut Self)) -> Result<()> {

@@ -4,8 +4,8 @@
 //! within a millisecond.
 
 use super::catcher::Catcher;
-use super::files::open_part;
 use super::interface::{Event, Part, Signal};
+use super::read_only::open_part;
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};

@@ -9,6 +9,7 @@ mod inotify;
 mod interface;
 pub(super) mod os;
 pub(super) mod processes;
+mod read_only;
 
 pub(super) use files::OsFiles;
 #[cfg(test)]

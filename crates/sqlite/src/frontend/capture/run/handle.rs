@@ -2,8 +2,8 @@
 
 use super::follower;
 use super::queue::{Queue, Shared};
-use super::sleep::Thread;
 use super::succession;
+use super::thread::Thread;
 use super::worker::{Exit, Worker};
 use crate::formats::journal_format::Undo;
 use crate::frontend::capture::advice;
@@ -14,8 +14,8 @@ use crate::frontend::capture::decide::machine::{Input, Machine, Outcome};
 use crate::frontend::capture::health::{Condition, Health};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
+use crate::frontend::capture::options::Retention;
 use crate::frontend::capture::platform::os::Identity;
-use crate::frontend::capture::retention::Retention;
 use crate::frontend::capture::setup::Setup;
 use crate::frontend::capture::start::Started;
 use crate::local::bind::bound_to;

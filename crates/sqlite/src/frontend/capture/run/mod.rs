@@ -9,4 +9,5 @@ pub(super) mod queue;
 pub(super) mod removal;
 pub(super) mod sleep;
 pub(super) mod succession;
+mod thread;
 pub(super) mod worker;

@@ -6,32 +6,18 @@
 use super::follower;
 use super::handle::Capture;
 use super::queue::Queue;
-use super::worker::{Exit, Worker};
+use super::thread::Thread;
+use super::worker::Exit;
 use crate::frontend::capture::context::Result;
 use crate::local::engine::shared_file;
 use crate::sys::guard::lock;
 use std::path::PathBuf;
-use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// Maintenance runs once a second. The first idle round checkpoints the mirror.
 const IDLE_ROUNDS: u32 = 3;
 /// Only a worker reports an upload that hangs without an error.
 const UNMONITORED_UPLOAD: Duration = Duration::from_secs(60);
-
-/// The worker's thread.
-pub(crate) enum Thread {
-    Running(JoinHandle<Exit>),
-    Asleep(Box<Worker>),
-    Ended,
-}
-
-impl Thread {
-    pub fn join(&mut self) -> Option<Exit> {
-        let Self::Running(thread) = std::mem::replace(self, Self::Ended) else { return None };
-        thread.join().ok()
-    }
-}
 
 impl Capture {
     /// Whether it has had nothing to do for a few seconds. This does no I/O.

@@ -6,8 +6,8 @@
 use super::journal::Fate;
 use super::pause::{Pause, Sighting};
 use super::reader::Depth;
-use super::state::{Changes, State};
-use super::unjournaled::{LockProbe, StrayWriter};
+use super::state::{Changes, State, StrayWriter};
+use super::unjournaled::LockProbe;
 use super::view::View;
 use super::{ReadError, Source};
 use crate::formats::first_page::{change_counter, is_in_wal_mode};

@@ -23,8 +23,8 @@ pub use frames::read_published;
 pub(super) use index::Index;
 pub(super) use reader::Depth;
 pub(super) use slots::Slots;
+pub(super) use state::StrayWriter;
 pub(super) use state::{Changes, Ending, Stray};
-pub(super) use unjournaled::StrayWriter;
 pub(super) use view::View;
 
 use super::platform::os::{Access, EXCLUSIVE, Identity};

@@ -5,8 +5,7 @@
 
 use super::frames::Span;
 use super::journal::Journal;
-use super::state::{Changes, Ending, State, Stray};
-use super::unjournaled::StrayWriter;
+use super::state::{Changes, Ending, State, Stray, StrayWriter};
 use super::wal::{Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, has_auto_vacuum};
 use crate::frontend::capture::platform::os::{Identity, Version};

@@ -150,3 +150,23 @@ impl State {
         std::mem::replace(self, Self::Following(Vec::new())).changes()
     }
 }
+
+/// The writer of the first write that no log covers, since the last state that was logged.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum StrayWriter {
+    None,
+    /// It has the file open, and nothing else is known yet.
+    Unexamined,
+    /// It has opened the file only for writing, which SQLite never does.
+    Copying,
+    /// It has the file open, as SQLite would.
+    Connected,
+    /// It has closed the file, or SQLite has used the file since.
+    Done,
+}
+
+impl StrayWriter {
+    pub fn is_open(self) -> bool {
+        matches!(self, Self::Unexamined | Self::Copying | Self::Connected)
+    }
+}

@@ -10,26 +10,6 @@ use crate::frontend::capture::platform::os::{Access, Identity, PENDING, SHARED};
 use std::io;
 use std::sync::Arc;
 
-/// The writer of the first write that no log covers, since the last state that was logged.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum StrayWriter {
-    None,
-    /// It has the file open, and nothing else is known yet.
-    Unexamined,
-    /// It has opened the file only for writing, which SQLite never does.
-    Copying,
-    /// It has the file open, as SQLite would.
-    Connected,
-    /// It has closed the file, or SQLite has used the file since.
-    Done,
-}
-
-impl StrayWriter {
-    pub fn is_open(self) -> bool {
-        matches!(self, Self::Unexamined | Self::Copying | Self::Connected)
-    }
-}
-
 /// Looks for the lock of a transaction that has no journal, as of one poll.
 pub(super) struct LockProbe<'a> {
     source: &'a Source,

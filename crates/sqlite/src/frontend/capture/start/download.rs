@@ -1,6 +1,6 @@
 //! Restores a mirror, and in the same pass the copy that becomes a missing source.
 
-use super::install::{self, new_source};
+use super::copying::{self, new_source};
 use crate::formats::meta::Checkpoint;
 use crate::frontend::capture::context::{Context, Result};
 use crate::frontend::capture::platform::os::is_on_other_mount;
@@ -49,7 +49,7 @@ pub(super) fn restore_mirror(
 fn create_copy(context: &Context) -> io::Result<Arc<SecondCopy>> {
     let path = new_source(context);
     remove_if_exists(&*context.disk, &path)?;
-    install::create_like_source(context, &path)?;
+    copying::create_like_source(context, &path)?;
     Ok(SecondCopy::new(context.disk.open(&path, OpenMode::Write)?))
 }
 
@@ -60,7 +60,7 @@ pub(super) fn prepare_copy(context: &Context, at: Checkpoint) -> Result<()> {
         return Ok(());
     }
     if context.is_source_empty() {
-        install::copy(context, &context.mirror.database, &new_source(context))?;
+        copying::copy(context, &context.mirror.database, &new_source(context))?;
         *lock(&context.restored_copy) = Some(at);
         return Ok(());
     }
@@ -95,7 +95,7 @@ pub(super) fn copy_of_mirror(context: &Context, at: Checkpoint) -> Result<fs::Fi
     };
     match restored_at.map(reuse) {
         Some(Ok(copy)) => Ok(copy),
-        Some(Err(_)) | None => install::copy(context, &context.mirror.database, &path),
+        Some(Err(_)) | None => copying::copy(context, &context.mirror.database, &path),
     }
 }
 

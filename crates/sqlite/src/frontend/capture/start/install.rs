@@ -3,6 +3,7 @@
 //! After a crash at any step, the path holds the old database with all its commits, nothing, or the complete copy.
 //! A file that is mounted alone is overwritten instead, and starts with a marker until it is complete.
 
+use super::copying::{copy, copy_rest, new_source};
 use super::decision::Reason;
 use super::download;
 use crate::formats::meta::Meta;
@@ -17,16 +18,12 @@ use crate::local::engine::lost::SetAside;
 use crate::local::engine::open::{is_hot, remove_if_exists};
 use crate::local::engine::wall;
 use crate::remote::handover;
-use crate::sys::permissions;
 use highwater_client::code::{Code, Coded as _};
 use std::io::{Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::{FileExt as _, MetadataExt, fchown};
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{FileExt as _, MetadataExt};
+use std::path::Path;
 use std::time::SystemTime;
 use std::{fs, io};
-
-/// Bytes between two reports of progress.
-const COPY_BYTES: u64 = 64 << 20;
 
 /// Takes the place of the database header, and so fits into the same sector.
 const MARKER: &[u8; 32] = b"Highwater is restoring this file";
@@ -61,47 +58,6 @@ pub(super) fn is_being_overwritten(context: &Context) -> bool {
     let mut start = [0; MARKER.len()];
     let mut read = || fs::File::open(&context.source.database)?.read_exact(&mut start);
     context.source.database.is_file() && read().is_ok() && start == *MARKER
-}
-
-/// Copies a closed database to a new, synced file, with the owner and mode of the source.
-pub(in crate::frontend::capture) fn copy(context: &Context, from: &Path, to: &Path) -> Result<fs::File> {
-    remove_if_exists(&*context.disk, to)?;
-    let from = fs::File::open(from)?;
-    context.require_space(from.metadata()?.len(), "for another copy")?;
-    let target = create_like_source(context, to)?;
-    if let Err(error) = copy_rest(context, &from, &target) {
-        drop(fs::remove_file(to));
-        return Err(error.into());
-    }
-    Ok(target)
-}
-
-/// Creates a file with the owner and mode of the source.
-pub(super) fn create_like_source(context: &Context, path: &Path) -> io::Result<fs::File> {
-    let target = fs::File::options().read(true).write(true).create_new(true).open(path)?;
-    if let Ok(source) = context.source.database.metadata() {
-        permissions::inherit(&target, &source)?;
-    } else {
-        // Only root can. An application that runs as another user usually owns its directory.
-        let parent = context.source.parent().metadata()?;
-        drop(fchown(&target, Some(parent.uid()), Some(parent.gid())));
-    }
-    Ok(target)
-}
-
-/// Where the next source is written.
-pub(super) fn new_source(context: &Context) -> PathBuf {
-    context.folder.join("source.new")
-}
-
-/// Copies from each file's position on, and syncs.
-fn copy_rest(context: &Context, from: &fs::File, mut to: &fs::File) -> io::Result<()> {
-    let total = from.metadata()?.len();
-    for done in (0..total).step_by(COPY_BYTES as usize) {
-        io::copy(&mut from.take(COPY_BYTES), &mut to)?;
-        context.progress("copying", total.min(done + COPY_BYTES), total);
-    }
-    to.sync_all()
 }
 
 /// The decision to replace the source.

@@ -3,6 +3,7 @@
 //!
 //! `decision` decides every step. This module and `examine` find its facts, and the other modules carry it out.
 
+pub(super) mod copying;
 mod decision;
 mod download;
 mod examine;

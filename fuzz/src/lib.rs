@@ -470,8 +470,32 @@ fn pds_row(account: &highwater_pds::Account) -> Bytes {
     out.into_vec().into()
 }
 
-/// A restore marker, a subscriber's cursor, and host names from requests and settings.
+/// Each stored value of a relay loads, and keeps its fault when it is stored again.
+fn pds_relay(data: &[u8]) {
+    use highwater_pds::record::{Entry, Fact, Record};
+    use highwater_pds::relay::health::Health;
+    use highwater_pds::values::ServerValue;
+    const URL: &str = "https://relay.test";
+    let store = |state: &mut highwater_pds::State, value| {
+        let record = Record { at: state.newest, entries: vec![Entry::Fact(Fact::ServerValue(value))] };
+        state.apply(&record).expect("any value can be stored");
+    };
+    for prefix in ["relay", "once.relay", "once.relay-cursor", "once.relay-stall"] {
+        let mut state = highwater_pds::State::default();
+        let value = ServerValue { name: format!("{prefix}.{URL}"), bytes: Bytes::copy_from_slice(data), expires: None };
+        store(&mut state, value);
+        let health = Health::load(&state, URL);
+        for value in health.unstored_values(&state, URL) {
+            store(&mut state, value);
+        }
+        assert!(health.unstored_values(&state, URL).is_empty(), "what is stored reads back");
+        assert_eq!(Health::load(&state, URL).fault(), health.fault());
+    }
+}
+
+/// A restore marker, a relay's stored state, a subscriber's cursor, and host names from requests and settings.
 pub fn pds_texts(data: &[u8]) {
+    pds_relay(data);
     if let Ok(marker) = highwater_pds::restore::Marker::parse(data) {
         let again = highwater_pds::restore::Marker::parse(marker.to_string().as_bytes());
         assert_eq!(again, Ok(marker), "a marker reads back");

@@ -117,6 +117,13 @@ impl Host {
         Subscription::new(Arc::clone(&self.shared), cursor)
     }
 
+    /// The accounts that have an event after `cursor`. `None` if some of those events have expired or cannot be read,
+    /// or if they take more than one read of the largest size.
+    #[must_use]
+    pub fn accounts_after(&self, cursor: u64) -> Option<std::collections::BTreeSet<highwater_pds::AccountId>> {
+        crate::subscription::accounts_after(&self.shared, cursor)
+    }
+
     /// Durably records a state change that belongs to no account, such as that relays were asked to crawl.
     pub fn note(&self, fact: Fact) -> Pending<Result<(), CommitError>> {
         let (sender, waiting) = pending(stopped);

@@ -298,6 +298,33 @@ impl Subscription {
     }
 }
 
+/// See [`crate::Host::accounts_after`].
+pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeSet<AccountId>> {
+    let state = shared.state();
+    let start = state.events.start_after(cursor)?;
+    let end = state.events.end;
+    drop(state);
+    let has_expired = start.ordinal > 0 && start.seq.0 > cursor.saturating_add(1);
+    if has_expired || end - start.offset > READ_BYTES_MAX {
+        return None;
+    }
+    let mut accounts = BTreeSet::new();
+    let mut offset = start.offset;
+    while offset < end {
+        let mut input = Reader::new(shared.read_some(EVENTS, offset, end - offset).ok()?);
+        // Without a complete event, the loop would not advance.
+        complete_event_len(&input)?;
+        while let Some(length) = complete_event_len(&input) {
+            let (seq, _, account, ..) = decode_event(&mut input).ok()?;
+            if seq.0 > cursor {
+                accounts.insert(account);
+            }
+            offset += length as u64;
+        }
+    }
+    Some(accounts)
+}
+
 /// The length of the next event, if `input` holds its header.
 fn event_bytes(input: &Reader) -> Option<u64> {
     let mut head = input.clone();

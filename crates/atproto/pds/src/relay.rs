@@ -17,8 +17,10 @@ use crate::account::AccountId;
 use highwater_base::Backoff;
 use std::collections::BTreeMap;
 
-/// Minimum time after a crawl request that the relay accepted or rejected.
+/// The pause after a crawl request that the relay accepted or rejected, unless its cursor shows how the request ended.
 pub const CRAWL_MS: u64 = 20 * 60_000;
+/// How long a relay that cannot connect may keep dialing. indigo gives up after about three minutes.
+const DIAL_MS: u64 = 200_000;
 /// The delay from a write to the status check. indigo stores its cursor every four seconds.
 const SETTLE_MS: u64 = 5_000;
 /// The interval between status checks while there are writes. `IDLE_MS` applies while there are none.
@@ -95,6 +97,8 @@ pub struct Monitor {
     /// The last check: our state, and the relay's cursor.
     checked: Option<(Local, Option<u64>)>,
     crawl_from: u64,
+    /// Our state at the accepted crawl request that caused the pause until `crawl_from`.
+    accepted: Option<Local>,
     failures: u32,
     recheck_at: Option<u64>,
 }
@@ -120,6 +124,19 @@ impl Monitor {
         self.recheck_at.is_some_and(|at| local.now >= at) || written && self.failures == 0 && (rested || urgent)
     }
 
+    /// Takes every report, also of checks that [`Self::tick`] did not schedule. The pause after a crawl request is
+    /// shortened once that request has had its effect, so that it does not delay the next one.
+    pub fn reported(&mut self, local: Local, report: &Report) {
+        let (Some(accepted), Some(cursor)) = (self.accepted, report.seq) else { return };
+        let has_caught_up = (accepted.seq.max(1)..=local.seq).contains(&cursor);
+        if has_caught_up {
+            self.crawl_from = accepted.now + BUSY_MS;
+        } else if report.status.as_deref() == Some("offline") && cursor < accepted.seq {
+            self.crawl_from = accepted.now + DIAL_MS;
+            self.covered = self.covered.min(cursor);
+        }
+    }
+
     /// Takes the relay's report, or `None` for a transient failure. Returns whether to call `requestCrawl` now.
     pub fn checked(&mut self, local: Local, report: Option<&Report>) -> bool {
         let (written, cursor) = (local.seq > self.covered, report.and_then(|report| report.seq));
@@ -133,6 +150,7 @@ impl Monitor {
         let stuck = before.is_some_and(|(then, old)| old == cursor && cursor.is_some_and(|at| at < then.seq));
         let reading = match report.status.as_deref() {
             Some("banned") => {
+                self.accepted = None;
                 self.crawl_from = local.now + CRAWL_MS;
                 self.schedule_recheck(local.now + IDLE_MS);
                 return false;
@@ -157,6 +175,7 @@ impl Monitor {
             return self.back_off(local.now);
         }
         self.crawl_from = local.now + CRAWL_MS;
+        self.accepted = (result == Crawl::Accepted).then_some(local);
         self.schedule_recheck(local.now + BUSY_MS);
         if result == Crawl::Accepted {
             self.restored = false;

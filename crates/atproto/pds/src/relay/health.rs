@@ -2,9 +2,14 @@
 //!
 //! Source: `cmd/relay/relay/slurper.go` of indigo. At its rate limit it stops reading, but stays connected and `active`.
 //! After `FutureCursor` it keeps its cursor, and so fails again at each crawl request.
+//!
+//! It handles accounts in parallel, and stores the number of the oldest event in flight when that one ends. So its
+//! cursor can *rest* behind events that it has handled. A further event, the *probe*, tells that from a stall. A startup
+//! must send none, so it looks up the accounts of those events at the relay instead.
 
 use super::introduction::Introduction;
-use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS, stored};
+use super::stored::{self, Entry};
+use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS};
 use crate::state::State;
 use crate::values::{SINGLE_USE, ServerValue};
 use thiserror::Error;
@@ -21,6 +26,11 @@ fn ahead_name(url: &str) -> String {
 
 fn cursor_name(url: &str) -> String {
     format!("{SINGLE_USE}relay-cursor.{url}")
+}
+
+fn stored_cursor<'a>(state: &'a State, url: &str) -> Option<Entry<'a>> {
+    let earlier_name = format!("{SINGLE_USE}relay-stall.{url}");
+    stored::read(state, &cursor_name(url)).or_else(|| stored::read(state, &earlier_name))
 }
 
 fn stored_ahead(state: &State, url: &str) -> Option<u64> {
@@ -81,6 +91,62 @@ pub enum Check<'a> {
     Failed,
 }
 
+/// What has happened since startup, which decides what may be sent.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Phase {
+    /// Unconfirmed events or a ban were loaded. They are checked once the firehose has a subscriber.
+    Unchecked,
+    /// There has been no event and no accepted crawl request.
+    Quiet,
+    /// There has been one of them, so probes may be sent.
+    #[default]
+    Active,
+}
+
+/// The last cursor that a relay reported, which is 0 before it has read anything.
+#[derive(Debug, Clone, Copy, Default)]
+enum Cursor {
+    #[default]
+    Unreported,
+    /// It has stopped short of the newest event, and has not been probed there.
+    MayRest(u64),
+    /// The relay has read no further.
+    Exact(u64),
+}
+
+impl Cursor {
+    fn seq(self) -> Option<u64> {
+        match self {
+            Self::Unreported => None,
+            Self::MayRest(seq) | Self::Exact(seq) => Some(seq),
+        }
+    }
+}
+
+/// What a check has shown.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Evidence {
+    Cursor(u64),
+    /// The relay reports no cursors, so frequent checks would tell nothing new.
+    NoCursor,
+    /// The check failed, or a relay that has reported cursors lacks the method, as a proxy for a dead one does.
+    Failure,
+}
+
+/// An event that the cursor has yet to reach, and the time by which it should.
+#[derive(Debug, Clone, Copy)]
+struct Deadline {
+    event: u64,
+    at: u64,
+}
+
+/// Events that hold nothing that the relay lacks, so its cursor need not pass them.
+#[derive(Debug, Clone, Copy)]
+struct Redundant {
+    after: u64,
+    through: u64,
+}
+
 /// What is known of one relay.
 #[derive(Debug, Clone, Default)]
 pub struct Health {
@@ -88,34 +154,20 @@ pub struct Health {
     /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
-    /// The last cursor that it reported, which is 0 before it has read anything.
-    cursor: Option<u64>,
+    phase: Phase,
+    cursor: Cursor,
     /// When that cursor was first found behind.
     behind_since: Option<u64>,
     /// The newest event that has been checked, or that was there at startup.
     newest: u64,
     /// It needs no event up to this one. At first that is the newest event from before it was configured.
     confirmed: u64,
-    /// An event that the cursor has yet to reach, and the time by which it should.
-    deadline: Option<(u64, u64)>,
+    deadline: Option<Deadline>,
     /// The last event whose deadline has passed.
     overdue: u64,
-    /// Unconfirmed events or a ban were loaded, and have not been checked since.
-    is_inherited: bool,
-    /// There has been no event and no accepted crawl request since startup, so nothing may be sent.
-    is_idle: bool,
-    /// The cursor has stopped short of the newest event, and has not been probed there.
-    ///
-    /// indigo handles accounts in parallel, and stores the number of the oldest event in flight when that one ends. So
-    /// its cursor can rest behind events that it has handled. Only a further event tells that from a stall.
-    may_be_resting: bool,
-    /// The newest event before the last probe.
-    probed_after: Option<u64>,
+    redundant: Option<Redundant>,
     last_crawl: Option<Crawl>,
-    /// It responds without a cursor, so frequent checks would tell nothing new.
-    lacks_cursors: bool,
-    /// It has reported cursors, but the last check found no such method.
-    has_lost_method: bool,
+    last_check: Option<Evidence>,
     check_at: Option<u64>,
     introduction: Introduction,
 }
@@ -126,19 +178,24 @@ impl Health {
     pub fn load(state: &State, url: &str) -> Self {
         let ahead_at = stored_ahead(state, url);
         let newest = state.sequence.durable;
-        let (word, confirmed) = stored::read(state, &cursor_name(url)).unwrap_or(("assumed", newest));
+        let Entry { word, number: confirmed } =
+            stored_cursor(state, url).unwrap_or(Entry { word: "assumed", number: newest });
         let banned = (word == "banned").then_some(Fault::Banned);
         let unread = (word == "unread").then_some(Fault::Unread);
-        let cursor = (word != "assumed" && confirmed > 0).then_some(confirmed);
+        let cursor = if word == "assumed" || confirmed == 0 {
+            Cursor::Unreported
+        } else if confirmed < newest {
+            Cursor::MayRest(confirmed)
+        } else {
+            Cursor::Exact(confirmed)
+        };
         Self {
             ahead_at,
             fault: banned.or(ahead_at.map(Fault::Ahead)).or(unread),
+            phase: if confirmed < newest || banned.is_some() { Phase::Unchecked } else { Phase::Quiet },
             cursor,
             confirmed,
             overdue: if unread.is_some() { newest } else { 0 },
-            is_inherited: confirmed < newest || banned.is_some(),
-            is_idle: true,
-            may_be_resting: confirmed < newest && cursor.is_some(),
             newest,
             introduction: Introduction::load(state, url),
             ..Self::default()
@@ -155,14 +212,14 @@ impl Health {
     /// Everything that must still be stored for [`Self::load`].
     #[must_use]
     pub fn unstored_values(&self, state: &State, url: &str) -> Vec<ServerValue> {
-        let known = self.cursor.unwrap_or(0);
-        let pair = match self.fault {
-            Some(Fault::Banned) => ("banned", known),
-            Some(Fault::Unread) => ("unread", known),
-            _ if known == 0 => ("assumed", self.confirmed),
-            _ => ("read", self.confirmed),
+        let known = self.cursor.seq().unwrap_or(0);
+        let entry = match self.fault {
+            Some(Fault::Banned) => Entry { word: "banned", number: known },
+            Some(Fault::Unread) => Entry { word: "unread", number: known },
+            _ if known == 0 => Entry { word: "assumed", number: self.confirmed },
+            _ => Entry { word: "read", number: self.confirmed },
         };
-        let cursor = stored::change(state, cursor_name(url), pair);
+        let cursor = stored::change(state, cursor_name(url), entry);
         [self.unstored(state, url), cursor, self.introduction.unstored(state, url)].into_iter().flatten().collect()
     }
 
@@ -180,17 +237,22 @@ impl Health {
 
     /// Takes the newest event's number, and schedules a check if it has not had one.
     pub fn tick(&mut self, local: Local, newest: u64) {
-        self.is_idle &= newest <= self.newest;
+        if newest > self.newest {
+            self.phase = Phase::Active;
+        }
         // A relay that is behind or has a fault is being checked already.
         let is_watched = self.check_at.is_some() && (self.behind_since.is_some() || self.fault.is_some());
         if newest > self.newest && !is_watched {
-            let due = local.now + if self.lacks_cursors { BUSY_MS } else { SETTLE_MS };
+            let due = local.now + if self.last_check == Some(Evidence::NoCursor) { BUSY_MS } else { SETTLE_MS };
             self.check_at = Some(self.check_at.map_or(due, |at| at.min(due)));
         }
+        if self.phase != Phase::Unchecked {
+            return;
+        }
         // A startup dials no relay. It need not, because none can recover without subscribing.
-        if self.is_inherited && local.subscribed {
+        if local.subscribed {
             self.check_at = self.check_at.or(Some(local.now + SETTLE_MS));
-        } else if self.is_inherited && local.now >= *self.behind_since.get_or_insert(local.now) + STALL_MS {
+        } else if local.now >= *self.behind_since.get_or_insert(local.now) + STALL_MS {
             self.fault = self.fault.or(Some(Fault::Unread));
         }
     }
@@ -200,10 +262,10 @@ impl Health {
         self.last_crawl = Some(result);
         if result == Crawl::Accepted {
             self.check_at = Some(now + SETTLE_MS);
-            self.is_idle = false;
+            self.phase = Phase::Active;
             // The relay is alive, so it has really stopped reporting cursors.
-            if self.has_lost_method {
-                self.cursor = None;
+            if self.last_check == Some(Evidence::Failure) {
+                self.cursor = Cursor::Unreported;
             }
             self.introduction.expect_connection(now);
         }
@@ -213,36 +275,45 @@ impl Health {
     /// `newest` is the last event's number, which is below `local.seq` if a restore has skipped numbers since.
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
         self.introduction.checked(local, check);
-        self.is_idle &= newest <= self.newest;
+        if newest > self.newest {
+            self.phase = Phase::Active;
+        } else if self.phase == Phase::Unchecked {
+            self.phase = Phase::Quiet;
+        }
         self.newest = newest;
-        self.is_inherited = false;
         let (status, cursor) = match check {
             Check::Reported(report) => (report.status.as_deref(), report.seq),
             Check::HostNotFound => (None, Some(0)),
             Check::Failed => (None, None),
         };
-        // A proxy in front of a dead relay can respond as if the method did not exist.
-        self.has_lost_method = status.is_none() && cursor.is_none() && self.cursor.is_some();
-        let has_failed = matches!(check, Check::Failed) || self.has_lost_method;
-        // Nothing is missed with a probe, so one never calls for another.
-        let wanted = self.probed_after.filter(|before| before + 1 == newest).unwrap_or(newest);
-        let known = self.cursor.unwrap_or(0);
-        let is_behind = match (cursor, status) {
-            (Some(cursor), _) => cursor < wanted,
-            (None, _) if has_failed => known < wanted,
-            // It reports no cursors, which leaves only weaker evidence.
-            (None, Some(status)) => newest > 0 && !(local.subscribed && matches!(status, "active" | "throttled")),
-            (None, None) => newest > 0 && !(local.subscribed && self.last_crawl == Some(Crawl::Accepted)),
+        let has_lost_method = status.is_none() && self.cursor.seq().is_some();
+        let evidence = match cursor {
+            Some(cursor) => Evidence::Cursor(cursor),
+            None if has_lost_method || matches!(check, Check::Failed) => Evidence::Failure,
+            None => Evidence::NoCursor,
+        };
+        self.last_check = Some(evidence);
+        let has_failed = evidence == Evidence::Failure;
+        let wanted = self.redundant.filter(|events| events.through == newest).map_or(newest, |events| events.after);
+        let known = self.cursor.seq().unwrap_or(0);
+        let is_behind = match evidence {
+            Evidence::Cursor(cursor) => cursor < wanted,
+            Evidence::Failure => known < wanted,
+            Evidence::NoCursor => newest > 0 && !(local.subscribed && self.claims_to_read(status)),
         };
         let has_moved = cursor > Some(known);
-        self.cursor = cursor.or(self.cursor);
-        self.confirmed = if is_behind { cursor.unwrap_or(known) } else { newest.max(local.seq) };
-        if let Some((event, _)) = self.deadline.take_if(|(_, at)| local.now >= *at) {
-            self.overdue = event;
+        if let Some(cursor) = cursor {
+            // After a restart, `known` is the confirmed event, which a resting cursor is below.
+            let is_unprobed = cursor != known || matches!(self.cursor, Cursor::MayRest(_));
+            let may_rest = is_behind && cursor > 0 && is_unprobed;
+            self.cursor = if may_rest { Cursor::MayRest(cursor) } else { Cursor::Exact(cursor) };
         }
-        let pending = self.deadline.filter(|(event, _)| self.confirmed < *event);
-        self.deadline = pending.or(is_behind.then_some((wanted, local.now + LAG_MS)));
-        self.may_be_resting = is_behind && (has_moved || self.may_be_resting);
+        self.confirmed = if is_behind { cursor.unwrap_or(known) } else { newest.max(local.seq) };
+        if let Some(passed) = self.deadline.take_if(|deadline| local.now >= deadline.at) {
+            self.overdue = passed.event;
+        }
+        let pending = self.deadline.filter(|deadline| self.confirmed < deadline.event);
+        self.deadline = pending.or(is_behind.then_some(Deadline { event: wanted, at: local.now + LAG_MS }));
         let since = self.behind_since.filter(|_| !has_moved).unwrap_or(local.now);
         self.behind_since = is_behind.then_some(since);
         let is_stalled = !has_moved && (local.now >= since + STALL_MS || self.fault == Some(Fault::Unread));
@@ -255,7 +326,6 @@ impl Health {
             self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
             self.fault = banned.or(self.ahead_at.map(Fault::Ahead)).or(unread);
         }
-        self.lacks_cursors = cursor.is_none() && !has_failed;
         self.check_at = match (self.fault, is_behind) {
             (Some(_), _) => Some(local.now + BUSY_MS),
             (None, true) if cursor.is_some() => Some(local.now + SETTLE_MS),
@@ -263,6 +333,34 @@ impl Health {
             // A failed check may have hidden a cursor that is behind.
             (None, false) => has_failed.then_some(local.now + BUSY_MS),
         };
+    }
+
+    /// All that a relay without cursors can tell.
+    fn claims_to_read(&self, status: Option<&str>) -> bool {
+        match status {
+            Some(status) => matches!(status, "active" | "throttled"),
+            None => self.last_crawl == Some(Crawl::Accepted),
+        }
+    }
+
+    /// The cursor, if it has stood behind for so long that a rest must be told from a stall.
+    fn doubtful_cursor(&self, now: u64) -> Option<u64> {
+        let Cursor::MayRest(cursor) = self.cursor else { return None };
+        (now >= self.behind_since? + STALL_MS / 2).then_some(cursor)
+    }
+
+    /// After a check, the cursor that it found if that may rest but must not be probed. The caller looks up the accounts
+    /// of the later events at the relay, and calls [`Self::found_current`] if it has them all.
+    #[must_use]
+    pub fn cursor_to_look_up(&self, now: u64) -> Option<u64> {
+        let cursor = self.doubtful_cursor(now)?;
+        (self.phase == Phase::Quiet && self.last_check == Some(Evidence::Cursor(cursor))).then_some(cursor)
+    }
+
+    /// The relay has the present state of every account with an event after `cursor`.
+    pub fn found_current(&mut self, now: u64, cursor: u64) {
+        self.redundant = Some(Redundant { after: cursor, through: self.newest });
+        self.check_at = Some(now);
     }
 
     /// The announcement of the accounts to this relay.
@@ -278,17 +376,20 @@ impl Health {
 
     /// Whether to send a probe now: one `#account` that changes nothing, but moves the cursor of a relay that reads.
     pub fn take_probe(&mut self, now: u64) -> bool {
-        let is_resting =
-            !self.is_idle && self.may_be_resting && self.behind_since.is_some_and(|since| now >= since + STALL_MS / 2);
-        if is_resting {
-            self.may_be_resting = false;
+        let needs_first_cursor = self.introduction.take_probe() && self.newest > 0;
+        if self.phase == Phase::Active
+            && let Some(cursor) = self.doubtful_cursor(now)
+        {
+            self.cursor = Cursor::Exact(cursor);
+            return true;
         }
-        self.introduction.take_probe() && self.newest > 0 || is_resting
+        needs_first_cursor
     }
 
     /// A probe was logged. `before` is the newest event from before it was sent.
     pub fn probed(&mut self, now: u64, before: u64) {
-        self.probed_after = Some(before);
+        // Nothing is missed with a probe, so one never calls for another.
+        self.redundant = Some(Redundant { after: before, through: before + 1 });
         self.check_at = Some(now + SETTLE_MS);
     }
 }
@@ -391,6 +492,25 @@ mod tests {
             assert!(loaded.fault().is_some() && !loaded.is_check_due(u64::MAX));
         }
         assert_eq!(lines.concat(), include_str!("../../golden/relay-cursors-1.txt"));
+    }
+
+    #[test]
+    fn problems_in_the_earlier_format_outlast_an_upgrade() {
+        const URL: &str = "https://relay.test";
+        let lines = include_str!("../../golden/relay-stalls-1.txt").lines();
+        for (line, fault) in lines.zip([None, Some(Fault::Unread), Some(Fault::Banned)]) {
+            let (name, text) = line.split_once(' ').expect("a name and a value");
+            let mut state = State::default();
+            state.sequence.note(crate::sequence::Seq(10));
+            state.values.set(&ServerValue { name: name.into(), bytes: text.into(), expires: None }, state.newest);
+            let mut health = Health::load(&state, URL);
+            assert_eq!((health.fault(), health.confirmed), (fault, 4));
+            check(&mut health, 0, "active", Some(10));
+            for value in health.unstored_values(&state, URL) {
+                state.values.set(&value, state.newest);
+            }
+            assert_eq!(Health::load(&state, URL).fault(), None);
+        }
     }
 
     #[test]

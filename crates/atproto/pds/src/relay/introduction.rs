@@ -6,7 +6,8 @@
 //! No subscription prompts one, because the subscriber may be a stranger.
 
 use super::health::Check;
-use super::{BUSY_MS, Local, SETTLE_MS, stored};
+use super::stored::{self, Entry};
+use super::{BUSY_MS, DIAL_MS, Local, SETTLE_MS};
 use crate::account::{Account, AccountId, Position};
 use crate::identity::RESTORED;
 use crate::state::State;
@@ -15,8 +16,8 @@ use std::cmp::Reverse;
 
 /// Set if the PDS began under a release that records its relays. Then no relay has read from an earlier release.
 const TRACKED: &str = "relays.tracked";
-/// The probes after a crawl request. A relay that cannot connect keeps dialing for about three minutes.
-const PROBE_DELAYS_MS: [u64; 3] = [SETTLE_MS, 40_000, 200_000];
+/// The probes after a crawl request.
+const PROBE_DELAYS_MS: [u64; 3] = [SETTLE_MS, 40_000, DIAL_MS];
 
 /// The value to store in a PDS that has not issued any sequence number yet.
 #[must_use]
@@ -25,17 +26,23 @@ pub fn start_tracking(state: &State) -> Option<ServerValue> {
     is_due.then(|| ServerValue { name: TRACKED.to_owned(), bytes: "true".into(), expires: None })
 }
 
-/// The accounts to announce. A relay accepts only so many, so the active and most recently written go first.
-#[must_use]
-pub fn accounts(state: &State) -> Vec<AccountId> {
-    let is_hosted = |row: &&Account| {
+fn hosted(state: &State) -> impl Iterator<Item = &Account> {
+    state.by_did_order().filter(|row| {
         // After a restore it is deactivated only until the PLC directory responds, and is announced then.
         let is_waiting = !state.private.get(row.id, RESTORED).is_empty();
         row.position().is_some() && !row.standing.erased && !row.standing.decommissioned && !is_waiting
-    };
-    let mut rows = Vec::from_iter(state.by_did_order().filter(is_hosted));
-    rows.sort_by_key(|row| Reverse((row.position() == Some(Position::Active), row.head.map(|head| head.rev))));
-    rows.into_iter().map(|row| row.id).collect()
+    })
+}
+
+/// A relay accepts only so many accounts, so the active and most recently written go first.
+fn rank(row: &Account) -> impl Ord + use<> {
+    Reverse((row.position() == Some(Position::Active), row.head.map(|head| head.rev)))
+}
+
+/// The account that an announcement begins with, and whose status a probe repeats.
+#[must_use]
+pub fn first_account(state: &State) -> Option<AccountId> {
+    hosted(state).min_by_key(|row| rank(row)).map(|row| row.id)
 }
 
 /// What is stored about a relay.
@@ -89,9 +96,9 @@ impl Introduction {
     pub(super) fn load(state: &State, url: &str) -> Self {
         let is_tracked = state.values.get(TRACKED, state.newest).is_some() || state.sequence.ceiling() == 0;
         let has_no_past = is_tracked && crate::takeover::last_account(state).is_none();
-        let stage = stored::read(state, &Stage::name(url)).map(|pair| match pair {
-            ("known", accounts) => Stage::Known { accounts },
-            ("ahead", _) => Stage::Ahead,
+        let stage = stored::read(state, &Stage::name(url)).map(|entry| match entry.word {
+            "known" => Stage::Known { accounts: entry.number },
+            "ahead" => Stage::Ahead,
             _ => Stage::New,
         });
         // It may have got its first cursor since the last check, and then reconnects with that.
@@ -106,22 +113,22 @@ impl Introduction {
         self.expected_at = PROBE_DELAYS_MS.map(|delay| now + delay).into();
     }
 
-    /// The [`accounts`] that this relay's announcement must cover, if it begins now.
+    /// The accounts that this relay's announcement must cover, if it begins now.
     #[must_use]
     pub fn owed_accounts(&self, state: &State) -> Vec<AccountId> {
-        let mut owed = accounts(state);
-        owed.retain(|id| self.stage != Some(Stage::Ahead) || !state.accounts.get(id).is_some_and(Account::is_plc));
-        owed
+        let mut owed = Vec::from_iter(hosted(state).filter(|row| self.stage != Some(Stage::Ahead) || !row.is_plc()));
+        owed.sort_by_key(|row| rank(row));
+        owed.into_iter().map(|row| row.id).collect()
     }
 
     /// What must still be stored for the next startup or leader.
     pub(super) fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
-        let pair = match self.stage? {
-            Stage::New => ("new", 0),
-            Stage::Ahead => ("ahead", 0),
-            Stage::Known { accounts } => ("known", accounts),
+        let entry = match self.stage? {
+            Stage::New => Entry { word: "new", number: 0 },
+            Stage::Ahead => Entry { word: "ahead", number: 0 },
+            Stage::Known { accounts } => Entry { word: "known", number: accounts },
         };
-        stored::change(state, Stage::name(url), pair)
+        stored::change(state, Stage::name(url), entry)
     }
 
     /// Whether to call `getHostStatus` now. `joins` counts the subscriptions without a cursor, any of which may come

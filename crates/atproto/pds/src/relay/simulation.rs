@@ -22,6 +22,10 @@ enum Condition {
     Down,
     /// It is down, and a proxy responds with 404.
     Removed,
+    /// It reads and accepts crawl requests, but no longer serves `getHostStatus`.
+    WithoutStatus,
+    /// It has stopped dialing, and reports `offline` until a crawl request.
+    GaveUp,
 }
 
 #[derive(Default)]
@@ -30,6 +34,8 @@ struct Relay {
     knows_host: bool,
     /// While it is connected, the last event that it has read or skipped.
     connection: Option<usize>,
+    /// The last event that it has handled, which lookups of accounts show.
+    handled: usize,
     cursor: usize,
     /// The cursor as of its last periodic write, which is the one that it reports.
     reported: usize,
@@ -85,6 +91,9 @@ impl World {
             _ => Crawl::Accepted,
         };
         self.is_idle = false;
+        if self.relay.condition == Condition::GaveUp {
+            self.relay.condition = Condition::Up;
+        }
         self.relay.knows_host |= result == Crawl::Accepted;
         self.monitor.crawled(self.local(), result);
         self.health.crawl_requested(self.local().now, result);
@@ -94,10 +103,11 @@ impl World {
     fn tick_server(&mut self) {
         let (local, relay, empty) = (self.local(), &self.relay, Report::default());
         let (seq, accounts) = (Some(relay.reported as u64), Some(relay.counted.len() as u64));
-        let full = Report { status: Some("active".into()), seq, accounts };
+        let status = if relay.condition == Condition::GaveUp { "offline" } else { "active" };
+        let full = Report { status: Some(status.into()), seq, accounts };
         let (check, report) = match relay.condition {
             Condition::Down => (Check::Failed, None),
-            Condition::Removed => (Check::Reported(&empty), Some(&empty)),
+            Condition::Removed | Condition::WithoutStatus => (Check::Reported(&empty), Some(&empty)),
             _ if !relay.knows_host => (Check::HostNotFound, Some(&empty)),
             _ => (Check::Reported(&full), Some(&full)),
         };
@@ -108,8 +118,16 @@ impl World {
         if is_scheduled || self.health.is_check_due(local.now) {
             self.requests += 1;
             self.health.checked(local, local.seq, check);
+            if let Some(report) = report {
+                self.monitor.reported(local, report);
+            }
             if is_scheduled && self.monitor.checked(local, report) {
                 self.request_crawl();
+            }
+            if let Some(cursor) = self.health.cursor_to_look_up(local.now)
+                && self.relay.handled == self.events.len()
+            {
+                self.health.found_current(local.now, cursor);
             }
         } else if is_introduction_due {
             self.requests += 1;
@@ -144,18 +162,20 @@ impl World {
 
     fn tick_relay(&mut self, random: &mut SplitMix) {
         let (relay, newest) = (&mut self.relay, self.events.len());
-        if !matches!(relay.condition, Condition::Up | Condition::Throttled) {
+        let is_reading = matches!(relay.condition, Condition::Up | Condition::WithoutStatus);
+        if !is_reading && relay.condition != Condition::Throttled {
             relay.connection = None;
         } else if relay.knows_host && relay.connection.is_none() {
             relay.connection = Some(if relay.cursor > 0 { relay.cursor } else { newest });
             self.joins += u64::from(relay.cursor == 0);
         }
-        if let Some(read) = relay.connection.filter(|read| *read < newest && relay.condition == Condition::Up) {
+        if let Some(read) = relay.connection.filter(|read| *read < newest && is_reading) {
             for &(account, is_announcement) in &self.events[read..] {
                 relay.counted.insert(account);
                 relay.identities.extend(is_announcement.then_some(account));
             }
             relay.connection = Some(newest);
+            relay.handled = newest;
             // Any event of a batch may end last.
             relay.cursor = newest - random.below((newest - read) as u64) as usize;
         }
@@ -212,9 +232,7 @@ impl World {
         let cursor = self.relay.cursor;
         self.run(10, random);
         if self.health.fault().is_some() {
-            // Only a probe tells a resting cursor from a stall, and an idle startup must send none.
-            let is_unprobed = self.is_idle && cursor < self.events.len();
-            assert!(cursor == 0 || is_unprobed, "seed {}: a relay that reads has a fault", self.seed);
+            assert_eq!(cursor, 0, "seed {}: a relay that reads has a fault", self.seed);
             self.request_crawl();
             self.run(130, random);
         }
@@ -271,5 +289,64 @@ fn every_outage_is_a_fault_and_every_relay_hears_of_each_account_once() {
         world.disturb(&mut random);
         world.run(130, &mut random);
         assert_eq!((world.events.len(), world.health.fault()), (events, None), "seed {seed}: a quiet PDS");
+    }
+}
+
+/// A PDS whose relay accepted a crawl request `seconds` ago, and has read since.
+fn with_reading_relay(seed: u64, seconds: u64) -> (World, SplitMix) {
+    let (mut world, mut random) = with_new_relay(seed, Condition::Up);
+    world.request_crawl();
+    world.run(seconds, &mut random);
+    (world, random)
+}
+
+/// Regression: the pause after a crawl request went on although that request had worked.
+#[test]
+fn relay_that_gives_up_or_drops_the_method_is_asked_before_any_alarm() {
+    for condition in [Condition::GaveUp, Condition::WithoutStatus] {
+        for seconds in 55..200 {
+            let (mut world, mut random) = with_reading_relay(seconds, seconds);
+            world.relay.condition = condition;
+            world.send(0, false);
+            for _ in 0..300 {
+                world.run(1, &mut random);
+                assert_eq!(world.health.fault(), None, "{condition:?} after {seconds} s");
+            }
+            assert_eq!(world.relay.connection, Some(world.events.len()));
+        }
+    }
+}
+
+#[test]
+fn relay_that_gives_up_on_a_crawl_request_is_asked_again() {
+    let (mut world, mut random) = with_reading_relay(0, 1_300);
+    world.relay.condition = Condition::CutOff;
+    world.send(0, false);
+    world.run(190, &mut random);
+    world.relay.condition = Condition::GaveUp;
+    world.run(130, &mut random);
+    assert_eq!((world.health.fault(), world.relay.cursor), (None, world.events.len()));
+}
+
+/// Regression: only a probe told a resting cursor from a stall, and a startup sends none.
+#[test]
+fn restart_tells_a_resting_cursor_from_a_stall_without_an_event() {
+    for (condition, is_fault) in [(Condition::Up, false), (Condition::Throttled, true)] {
+        for seed in 0..20 {
+            let (mut world, mut random) = with_reading_relay(seed, 130);
+            world.relay.condition = condition;
+            for event in 0..50 {
+                world.send(event % ACCOUNTS, false);
+            }
+            let events = world.events.len();
+            for _ in 0..2 {
+                world.restart();
+                world.run(70, &mut random);
+                assert_eq!((world.health.fault().is_some(), world.events.len()), (is_fault, events), "seed {seed}");
+            }
+            world.request_crawl();
+            world.run(130, &mut random);
+            assert_eq!(world.health.fault().is_some(), is_fault, "seed {seed}");
+        }
     }
 }

@@ -434,3 +434,20 @@ fn check_relay_compares_revisions_and_statuses() {
     assert!(relay.requests(0).is_some_and(|requests| requests.contains(&format!("repo did={}", account.query()))));
     assert_eq!(super::newest(&server), 3);
 }
+
+/// Regression: a cursor that rested behind handled events was a problem from a restart until the next write.
+#[test]
+fn restart_looks_up_only_the_accounts_after_a_resting_cursor() {
+    let (folder, relay) = (folder(), Relay::start());
+    relay.respond_with(200, r#"{"status":"idle","seq":4}"#);
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    create(&server, &[]);
+    let account = create(&server, &[]);
+    server.terminate();
+    server.restart();
+    let _socket = subscribe(&server, "?cursor=4");
+    wait_for("the checks of half a minute to begin", || relay.requests(4));
+    let lookup = wait_for("a lookup", || relay.requests(1)?.into_iter().find(|request| request.starts_with("repo")));
+    assert_eq!((lookup, super::newest(&server)), (format!("repo did={}", account.query()), 6));
+}

@@ -10,11 +10,11 @@ use highwater_base::Lock as _;
 use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
 use highwater_disk::SystemClock;
 use highwater_host::{Host, Refused};
-use highwater_pds::Fact;
-use highwater_pds::relay::delivery::Lookup;
+use highwater_pds::relay::delivery::{Lookup, Verdict};
 use highwater_pds::relay::health::{Check, Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
 use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, introduction, is_transient};
+use highwater_pds::{AccountId, Fact};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
 use serde_json::{Value, json};
@@ -169,6 +169,7 @@ impl Relays {
             if needs_crawl {
                 self.request_crawl(relay, local);
             }
+            self.look_up_unconfirmed(relay);
         } else if is_introduction_due {
             // Any subscriber can prompt this check, so it must not affect the relay's health.
             let response = self.host_status(relay);
@@ -191,10 +192,28 @@ impl Relays {
         self.store(&relay.url, &health);
     }
 
+    /// Tells a resting cursor from a stall without sending an event.
+    fn look_up_unconfirmed(&self, relay: &Relay) {
+        let Some(cursor) = relay.lock_state().health.cursor_to_look_up(self.clock.monotonic()) else { return };
+        let Some(accounts) = self.host.accounts_after(cursor) else { return };
+        if accounts.into_iter().all(|account| self.is_current(relay, account)) {
+            relay.lock_state().health.found_current(self.clock.monotonic(), cursor);
+        }
+    }
+
+    fn is_current(&self, relay: &Relay, account: AccountId) -> bool {
+        let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return false };
+        let Some(lookup) = self.look_up(&relay.url, row.did.as_str()) else { return false };
+        // The relay drops the commits of an account over its limit, which has a notice of its own.
+        let is_over_limit = matches!(&lookup, Lookup::Inactive(Some(status)) if status == "throttled");
+        let rev = row.head.map(|head| head.rev);
+        is_over_limit || Verdict::of(row.position(), [rev, rev], &lookup) == Verdict::Current
+    }
+
     fn probe(&self, relay: &Relay) {
-        let (accounts, before) = self.host.state(|state| (introduction::accounts(state), state.sequence.durable));
-        let Some(account) = accounts.first() else { return };
-        match self.host.repeat_status(*account).wait() {
+        let Some(account) = self.host.state(introduction::first_account) else { return };
+        let before = self.host.state(|state| state.sequence.durable);
+        match self.host.repeat_status(account).wait() {
             Ok(()) => relay.lock_state().health.probed(self.clock.monotonic(), before),
             Err(error) => tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot send a probe"),
         }
@@ -257,7 +276,7 @@ impl Relays {
         let has_no_cursor = response.normalized.seq == Some(0);
         let newest = self.host.state(|state| {
             // A new relay gets no events, and so no cursor, until there is an account to announce.
-            if has_no_cursor && introduction::accounts(state).is_empty() { 0 } else { state.sequence.durable }
+            if has_no_cursor && introduction::first_account(state).is_none() { 0 } else { state.sequence.durable }
         });
         (afterwards, newest)
     }
@@ -285,6 +304,7 @@ impl Relays {
                 )
             }
         }
+        state.monitor.reported(afterwards, &response.normalized);
         let crawl = is_scheduled && state.monitor.checked(local, report.is_ok().then_some(&response.normalized));
         state.unreachable = report.as_ref().err().map(ToString::to_string);
         state.checked_ms = Some(self.clock.wall().0);

@@ -15,7 +15,10 @@ const alice = await world.signUp("alice")
 // Chromium resolves no name but the test's own.
 const args = ["--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1"]
 const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? "/usr/bin/chromium", args })
+let isAppSlow = false
 const app = createServer((request, response) => {
+  // A response without content leaves the browser on the form, as an app that is slow to respond does.
+  if (isAppSlow) return void response.writeHead(204).end()
   const link = new URL(request.url, "http://app").searchParams.get("to") ?? ""
   response.setHeader("content-type", "text/html").end(`<a href="${link}">Log in</a>`)
 })
@@ -178,6 +181,11 @@ const slowLink = createServer((request, response) => {
   else response.destroy()
 })
 
+async function slowPage(options = {}) {
+  if (!slowLink.listening) await once(slowLink.listen(0, "127.0.0.1").unref(), "listening")
+  return browser.newPage({ ...options, proxy: { server: `http://127.0.0.1:${slowLink.address().port}` } })
+}
+
 /**
  * Opens a page with 200 ms of latency, fills in fields by name, and clicks a button again before the response arrives.
  * @param {URL | string} url
@@ -186,8 +194,7 @@ const slowLink = createServer((request, response) => {
  * @returns {Promise<import("playwright-core").Page>}
  */
 async function doubleClick(url, fields, button, { withScript = false } = {}) {
-  if (!slowLink.listening) await once(slowLink.listen(0, "127.0.0.1").unref(), "listening")
-  const page = await browser.newPage({ proxy: { server: `http://127.0.0.1:${slowLink.address().port}` } })
+  const page = await slowPage()
   await page.goto(String(url))
   for (const [name, value] of Object.entries(fields)) await page.fill(`[name=${name}]`, value)
   // Hides the event from the page's script, as in a browser without JavaScript.
@@ -214,6 +221,28 @@ test("a double click on Allow or on the sign-up returns to the app", async () =>
     const page = await doubleClick(url, fields, button, options)
     assert.match(page.url(), /callback/, await page.innerText("body"))
     const { session } = await client.callback(new URL(page.url()).searchParams)
+    assert.equal((await session.fetchHandler("/xrpc/com.atproto.server.getSession")).status, 200)
+    await page.close()
+  }
+})
+
+test("a click after the code is redeemed issues and ends nothing", async (context) => {
+  isAppSlow = true
+  context.after(() => (isAppSlow = false))
+  for (const repeat of ["without JavaScript", "after five seconds", "after an edit"]) {
+    const client = official("atproto")
+    const page = await slowPage({ javaScriptEnabled: repeat !== "without JavaScript" })
+    await page.goto(String(await client.authorize(alice.handle)))
+    await page.fill("[name=password]", PASSWORD)
+    const allow = () => page.getByRole("button", { name: "Allow" }).click({ noWaitAfter: true })
+    const [callback] = await Promise.all([page.waitForResponse((response) => response.status() === 204), allow()])
+    const { session } = await client.callback(new URL(callback.url()).searchParams)
+    const before = await sessions()
+    if (repeat === "after five seconds") await page.waitForTimeout(5000)
+    if (repeat === "after an edit") await page.check("[name=remember]")
+    await Promise.all([page.waitForEvent("load"), allow()])
+    assert.match(await page.innerText("main"), /Already approved[^]*Return to the app/, repeat)
+    assert.deepEqual(await sessions(), before)
     assert.equal((await session.fetchHandler("/xrpc/com.atproto.server.getSession")).status, 200)
     await page.close()
   }

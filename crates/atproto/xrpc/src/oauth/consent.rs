@@ -2,7 +2,7 @@
 
 use super::approval::{self, Code};
 use super::login::{self, Incomplete};
-use super::push::{Pushed, expired_or_used};
+use super::push::Pushed;
 use super::{Outcome, browser, failure, page, sets};
 use crate::call::{Call, Received};
 use crate::error::{Error, Result};
@@ -10,7 +10,7 @@ use crate::limits::Requester;
 use crate::query::Query;
 use crate::{jose, server, two_factor};
 use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::IntoResponse;
+use axum::response::{IntoResponse, Response};
 use highwater_pds::{Account, Caller};
 use serde_json::json;
 
@@ -42,6 +42,13 @@ fn signed_in(call: &Received, request: &Pushed) -> Option<(Caller, Account)> {
 fn shown_hint(call: &Received, hint: &str) -> String {
     let row = call.context.host.state(|state| state.by_did(hint).filter(|row| !row.standing.erased).cloned());
     row.map_or_else(|| hint.to_owned(), |row| row.handle.to_string())
+}
+
+/// The page for a request that can give no further code. The app has usually logged the person in by now.
+fn already_approved() -> Response {
+    let notice =
+        "This request was already approved. Return to the app, and start again there if you are not logged in.";
+    page::render(StatusCode::BAD_REQUEST, &json!({ "title": "Already approved", "notice": notice }))
 }
 
 /// Sends the browser back to the client.
@@ -117,7 +124,7 @@ pub(super) async fn show(call: Call) -> Outcome {
     let uri = uri.ok_or_else(|| failure("invalid_request", "The app must push its authorization request first."))?;
     let request = Pushed::open(&call.context, uri)?;
     if request.was_granted(&call.context) {
-        return Err(expired_or_used());
+        return Ok(already_approved());
     }
     if call.query.required("client_id")? != request.client_id {
         return Err(failure("invalid_request", "This request belongs to another app."));
@@ -153,9 +160,9 @@ pub(super) async fn decide(mut call: Call) -> Outcome {
     let csrf = verify_form(&call, uri, &fields)?;
     let decision = fields.optional("decision")?.unwrap_or_default();
     let is_repeat = request.was_granted(&call.context);
-    if is_repeat && !(matches!(decision, "allow" | "create") && approval::is_repeatable(&call.context, &request, csrf))
-    {
-        return Err(expired_or_used());
+    let is_spent = || request.was_granted(&call.context) && !approval::is_repeatable(&call.context, &request, csrf);
+    if is_spent() || is_repeat && !matches!(decision, "allow" | "create") {
+        return Ok(already_approved());
     }
     let (shown, caller) = match decision {
         "allow" => (Form::LogIn, log_in(&call, &request, &fields, csrf).await),
@@ -175,6 +182,8 @@ pub(super) async fn decide(mut call: Call) -> Outcome {
     };
     let mut response = match grant(&call, &request, caller.clone(), csrf).await {
         Ok(code) => redirect(&call, &request, "code", &code)?,
+        // The app redeemed an earlier code while the password was being checked.
+        Err(_) if is_spent() => return Ok(already_approved()),
         Err(error) => return form(&call, uri, &request, Form::LogIn, Some((&fields, &error.into()))).await,
     };
     // Only the password starts a sign-in, so that a cookie cannot renew itself.

@@ -65,6 +65,7 @@ fn either_code_of_a_repeated_approval_opens_the_only_session() {
         assert_eq!(form.redeem(&home, &approvals[unused]).json()["error"], "invalid_grant");
         let late = form.submit(&home, &json!({ "remember": "on" }));
         assert_eq!((late.status, late.header("location"), late.header("set-cookie")), (400, None, None));
+        assert!(html(&late).contains("Return to the app") && !html(&late).contains("<form"));
         Client::local(&home, "atproto").session(&tokens).ok();
         assert_eq!(sessions_of_kind(&home, &alice.did, "oauth").len(), earlier_sessions + 1);
     }

@@ -25,7 +25,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Handle {
     /// Or why it cannot be opened, which is then the answer to every request.
     pub stream: Result<Arc<Stream>>,
-    pub patience: Duration,
+    pub timeout: Duration,
 }
 
 impl fmt::Debug for Handle {
@@ -40,7 +40,7 @@ impl Handle {
         incarnation: Option<Incarnation>,
         operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>,
     ) -> Result<T> {
-        self.stream.clone()?.run(self.patience, incarnation, operation)
+        self.stream.clone()?.run(self.timeout, incarnation, operation)
     }
 
     fn write<T>(
@@ -49,7 +49,7 @@ impl Handle {
         operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>,
     ) -> Result<T> {
         let stream = self.stream.clone()?;
-        stream.require_conditions(self.patience)?;
+        stream.require_conditions(self.timeout)?;
         stream.recent.locked().record_write(Instant::now());
         let result = self.query(incarnation, operation);
         stream.recent.locked().record_write(Instant::now());
@@ -68,7 +68,7 @@ impl Handle {
     fn append_unowned(&self, append: &Append<'_>) -> Result<u64> {
         let end = self.write(append.incarnation, async |log| log.append_unowned(append.body).await)?;
         // No owner packs such a stream. After a failure, the next append does.
-        drop(self.stream.clone()?.tidy(0, self.patience));
+        drop(self.stream.clone()?.tidy(0, self.timeout));
         Ok(end)
     }
 

@@ -24,7 +24,7 @@ use std::time::{Duration, Instant};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// At exit: the timeout of a request, and the streams whose ends are recorded at a time.
-const FINISH_PATIENCE: Duration = Duration::from_secs(2);
+const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 const FINISH_THREADS: usize = 16;
 
 /// How a process uses buckets.
@@ -219,17 +219,17 @@ impl Buckets {
 
 fn finish(streams: &[Arc<Stream>]) {
     for stream in streams {
-        if stream.record_end(FINISH_PATIENCE).is_err_and(|error| error.is_temporary()) {
+        if stream.record_end(FINISH_TIMEOUT).is_err_and(|error| error.is_temporary()) {
             return;
         }
     }
     // A later run does what is left.
-    let deadline = Instant::now() + FINISH_PATIENCE;
+    let deadline = Instant::now() + FINISH_TIMEOUT;
     for stream in streams {
         if let Some(epoch) = stream.owner_epoch()
             && Instant::now() < deadline
         {
-            drop(stream.tidy(epoch, FINISH_PATIENCE));
+            drop(stream.tidy(epoch, FINISH_TIMEOUT));
         }
     }
 }
@@ -239,9 +239,9 @@ fn owned(streams: &Mutex<BTreeMap<StreamLocation, Arc<Stream>>>) -> Vec<Arc<Stre
 }
 
 impl backend::Buckets for Buckets {
-    fn open(&self, url: &str, patience: Duration) -> Arc<dyn Backend> {
+    fn open(&self, url: &str, timeout: Duration) -> Arc<dyn Backend> {
         self.upkeep.call_once(|| self.start_upkeep());
-        Arc::new(Handle { stream: self.stream(url), patience })
+        Arc::new(Handle { stream: self.stream(url), timeout })
     }
 
     fn needs_repair(&self, url: &str) -> bool {
@@ -250,7 +250,7 @@ impl backend::Buckets for Buckets {
 
     fn audit_once(&self, url: &str) {
         if let Ok(stream) = self.stream(url) {
-            stream.audit_at_exit(Instant::now(), FINISH_PATIENCE);
+            stream.audit_at_exit(Instant::now(), FINISH_TIMEOUT);
         }
     }
 

@@ -24,7 +24,7 @@ pub(crate) struct Connection {
     pub random: Entropy,
     /// Set once the probe has passed.
     form: OnceLock<VersionForm>,
-    /// Their names. Held during a probe, so that no write passes it.
+    /// The names of the probes that have failed. Held during a probe, so that no write passes it.
     failed_probes: Mutex<Vec<String>>,
     /// Deletes the probe's objects.
     removal: Mutex<Option<JoinHandle<()>>>,
@@ -49,21 +49,21 @@ impl Connection {
     }
 
     /// Blocks until the requests of `task` have ended.
-    pub fn run<T>(&self, patience: Duration, task: impl AsyncFnOnce(&dyn Objects) -> T) -> T {
-        let objects = Metered { objects: self.store.objects(patience), meter: &self.meter };
+    pub fn run<T>(&self, timeout: Duration, task: impl AsyncFnOnce(&dyn Objects) -> T) -> T {
+        let objects = Metered { objects: self.store.objects(timeout), meter: &self.meter };
         let mut result = None;
         self.store.block_on(Box::pin(async { result = Some(task(&objects).await) }));
         result.expect("the task has ended")
     }
 
     /// Probes the provider below `prefix`, unless that has succeeded before. Every write needs it.
-    pub fn require_conditions(self: &Arc<Self>, prefix: &str, patience: Duration) -> Result<()> {
+    pub fn require_conditions(self: &Arc<Self>, prefix: &str, timeout: Duration) -> Result<()> {
         let mut failed = self.failed_probes.locked();
         if self.form.get().is_some() {
             return Ok(());
         }
         let name = join(prefix, &format!("probe-{:016x}", (self.random)()));
-        let verdict = match self.run(patience, async |objects| probe(objects, &name).await) {
+        let verdict = match self.run(timeout, async |objects| probe(objects, &name).await) {
             Ok(form) => Ok(form),
             Err(Fault::Unsupported(finding)) => Err(Error::Unsafe { provider: self.store.provider(), finding }),
             Err(fault @ Fault::Denied(_)) => Err(fault.into()),
@@ -76,19 +76,19 @@ impl Connection {
         failed.push(name);
         let names = std::mem::take(&mut *failed);
         if verdict.is_err() {
-            drop(self.run(patience, async |objects| remove_probe(objects, &names).await));
+            drop(self.run(timeout, async |objects| remove_probe(objects, &names).await));
         }
         let form = verdict?;
-        self.begin_removal(names, patience);
+        self.begin_removal(names, timeout);
         self.form.get_or_init(|| form);
         Ok(())
     }
 
     /// A claim need not wait for this.
-    fn begin_removal(self: &Arc<Self>, names: Vec<String>, patience: Duration) {
+    fn begin_removal(self: &Arc<Self>, names: Vec<String>, timeout: Duration) {
         let this = self.clone();
         let remove = move || {
-            if let Err(fault) = this.run(patience, async |objects| remove_probe(objects, &names).await) {
+            if let Err(fault) = this.run(timeout, async |objects| remove_probe(objects, &names).await) {
                 (this.warn)(&format!(
                     "cannot delete objects, so the bucket will keep growing while this lasts: {fault}"
                 ));

@@ -20,7 +20,7 @@ pub enum Error {
          `highwater serve --offsite URL --offsite-key-file FILE`"
     )]
     Unsafe {
-        /// Its name.
+        /// The provider's name.
         provider: String,
         /// What the probe saw.
         finding: String,

@@ -31,7 +31,7 @@ impl Standalone {
     /// Serves a client's requests on the caller's thread.
     #[must_use]
     pub fn backend(&self) -> Arc<dyn Backend> {
-        Arc::new(Handle { stream: Ok(self.stream.clone()), patience: PROGRESS_TIMEOUT })
+        Arc::new(Handle { stream: Ok(self.stream.clone()), timeout: PROGRESS_TIMEOUT })
     }
 
     /// Does the owner's background work that is due at this simulated time.

@@ -65,13 +65,13 @@ impl Stream {
     /// Blocks until an operation of the protocol has ended.
     pub fn run<T>(
         &self,
-        patience: Duration,
+        timeout: Duration,
         incarnation: Option<Incarnation>,
         operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>,
     ) -> Result<T> {
         let Connection { sealer, random, .. } = &*self.connection;
         let form = self.connection.form();
-        let result = self.connection.run(patience, async |objects| {
+        let result = self.connection.run(timeout, async |objects| {
             operation(&Log { objects, prefix: &self.prefix, sealer, form, memory: &self.memory, random, incarnation })
                 .await
         });
@@ -91,8 +91,8 @@ impl Stream {
     }
 
     /// Probes the provider, unless that has succeeded before. Every write needs it.
-    pub fn require_conditions(&self, patience: Duration) -> Result<()> {
-        self.connection.require_conditions(&self.prefix, patience)
+    pub fn require_conditions(&self, timeout: Duration) -> Result<()> {
+        self.connection.require_conditions(&self.prefix, timeout)
     }
 
     /// Never older than anything that this process has read.
@@ -111,7 +111,7 @@ impl Stream {
     }
 
     /// Records the end or packs, if one is due.
-    pub fn keep_up(&self, now: Instant, patience: Duration) {
+    pub fn keep_up(&self, now: Instant, timeout: Duration) {
         let mut schedule = self.schedule.locked();
         if self.memory.locked().unrecorded_end().is_some() {
             let allowed = schedule.recorded_at.map_or(now, |at| at + RECORD_INTERVAL);
@@ -119,14 +119,17 @@ impl Stream {
                 schedule.record_at = None;
                 schedule.recorded_at = Some(now);
                 // The replicator reports an outage, and the next interval repeats this.
-                drop(self.check_slots(patience).and_then(|()| self.record_end(patience)));
+                drop(self.check_slots(timeout).and_then(|()| self.record_end(timeout)));
                 return;
             }
         }
         let epoch = self.memory.locked().pack_due(PACK_LIMITS);
-        let Some(epoch) = epoch.filter(|_| schedule.pack_at.is_none_or(|at| now >= at)) else { return };
+        let Some(epoch) = epoch else { return };
+        if schedule.pack_at.is_some_and(|at| now < at) {
+            return;
+        }
         let packed_before = self.packed();
-        let result = self.run(patience, self.incarnation(), async |log| log.pack(epoch, PACK_LIMITS).await);
+        let result = self.run(timeout, self.incarnation(), async |log| log.pack(epoch, PACK_LIMITS).await);
         if let Err(Error::Request(Fault::Denied(why))) = &result {
             self.warn(format!("{}: cannot pack or delete its small objects: {why}", self.url));
         }
@@ -135,15 +138,15 @@ impl Stream {
     }
 
     /// Packs the small slots that earlier starts have left, if there are many.
-    pub fn tidy(&self, epoch: u64, patience: Duration) -> Result<()> {
+    pub fn tidy(&self, epoch: u64, timeout: Duration) -> Result<()> {
         if self.memory.locked().slots < TIDY_SLOTS_MIN {
             return Ok(());
         }
-        self.run(patience, self.incarnation(), async |log| log.pack(epoch, TIDY_LIMITS).await)
+        self.run(timeout, self.incarnation(), async |log| log.pack(epoch, TIDY_LIMITS).await)
     }
 
     /// Looks for lost objects, if that is due: after the first claim, after a repair, and daily.
-    pub fn audit(&self, now: Instant, patience: Duration) {
+    pub fn audit(&self, now: Instant, timeout: Duration) {
         let mut last = self.audit.locked();
         let owned = self.memory.locked().owned().map(|(root, end)| (root.incarnation, end));
         let Some((incarnation, end)) = owned else { return };
@@ -152,7 +155,7 @@ impl Stream {
         if !follows_repair && last.as_ref().is_some_and(|last| last.incarnation == incarnation && now < last.next_at) {
             return;
         }
-        let result = self.run(patience, Some(incarnation), async |log| log.audit(end).await);
+        let result = self.run(timeout, Some(incarnation), async |log| log.audit(end).await);
         *last = Some(match result {
             Ok(()) => Audit { incarnation, offset: end.offset, next_at: now + AUDIT_INTERVAL, failures: 0 },
             Err(_) => Audit {
@@ -175,11 +178,11 @@ impl Stream {
     }
 
     /// The machine may be discarded next, and only its files can repair the bucket. So only a fresh audit counts.
-    pub fn audit_at_exit(&self, now: Instant, patience: Duration) {
+    pub fn audit_at_exit(&self, now: Instant, timeout: Duration) {
         let written = self.memory.locked().owned().map(|(_, end)| end.offset);
         let is_old = |last: &Audit| last.next_at + RECORD_INTERVAL < now + AUDIT_INTERVAL;
         self.audit.locked().take_if(|last| is_old(last) || Some(last.offset) != written);
-        self.audit(now, patience);
+        self.audit(now, timeout);
     }
 
     fn has_lost_history(&self) -> bool {
@@ -195,17 +198,17 @@ impl Stream {
         self.memory.locked().root.as_ref().map_or(0, |root| root.packed)
     }
 
-    fn check_slots(&self, patience: Duration) -> Result<()> {
+    fn check_slots(&self, timeout: Duration) -> Result<()> {
         let Some(written) = self.memory.locked().unrecorded_end() else { return Ok(()) };
-        self.run(patience, self.incarnation(), async |log| log.check_slots(written).await)
+        self.run(timeout, self.incarnation(), async |log| log.check_slots(written).await)
     }
 
     pub fn needs_repair(&self) -> bool {
         self.memory.locked().needs_repair()
     }
 
-    pub fn record_end(&self, patience: Duration) -> Result<()> {
+    pub fn record_end(&self, timeout: Duration) -> Result<()> {
         let Some(written) = self.memory.locked().unrecorded_end() else { return Ok(()) };
-        self.run(patience, self.incarnation(), async |log| log.record_end(written).await)
+        self.run(timeout, self.incarnation(), async |log| log.record_end(written).await)
     }
 }

@@ -21,8 +21,8 @@ use std::time::Duration;
 
 /// A process's access to buckets.
 pub trait Buckets: Send + Sync {
-    /// Sends no request. `patience` is the timeout without progress.
-    fn open(&self, url: &str, patience: Duration) -> std::sync::Arc<dyn Backend>;
+    /// Sends no request. `timeout` is the timeout without progress.
+    fn open(&self, url: &str, timeout: Duration) -> std::sync::Arc<dyn Backend>;
     /// Whether this process has found that a restore would stop at a missing or corrupt object. It makes no request.
     fn needs_repair(&self, url: &str) -> bool;
     /// Looks for lost objects now, unless this process has just done so and has not written since.

@@ -21,8 +21,8 @@ const LOCK_RETRY: Duration = Duration::from_millis(2);
 pub struct FileSystem;
 
 impl Store for FileSystem {
-    fn objects(&self, patience: Duration) -> Box<dyn Objects + '_> {
-        Box::new(Files { patience })
+    fn objects(&self, timeout: Duration) -> Box<dyn Objects + '_> {
+        Box::new(Files { timeout })
     }
 
     fn block_on(&self, mut task: LocalBoxFuture<'_, ()>) {
@@ -41,7 +41,7 @@ impl Store for FileSystem {
 
 struct Files {
     /// How long to wait for another process's lock.
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// Runs a request when it is polled.
@@ -84,7 +84,10 @@ fn sync(directory: &Path) -> io::Result<()> {
 
 /// Creates the missing directories of a path, so that they survive a power cut.
 fn create_directory(path: &Path) -> io::Result<()> {
-    let Some(parent) = path.parent().filter(|_| !path.is_dir()) else { return Ok(()) };
+    if path.is_dir() {
+        return Ok(());
+    }
+    let Some(parent) = path.parent() else { return Ok(()) };
     create_directory(parent)?;
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
@@ -127,7 +130,7 @@ impl Files {
         loop {
             match file.try_lock() {
                 Ok(()) => return Ok(file),
-                Err(TryLockError::WouldBlock) if started.elapsed() < self.patience => std::thread::sleep(LOCK_RETRY),
+                Err(TryLockError::WouldBlock) if started.elapsed() < self.timeout => std::thread::sleep(LOCK_RETRY),
                 Err(TryLockError::WouldBlock) => return Err(io::Error::other("another process keeps it locked")),
                 Err(TryLockError::Error(error)) => return Err(error),
             }
@@ -137,7 +140,7 @@ impl Files {
     fn write(&self, path: &Path, bytes: &[u8], condition: &Condition) -> io::Result<bool> {
         let directory = path.parent().ok_or(ErrorKind::InvalidInput)?;
         create_directory(directory)?;
-        // Its name starts with a dot, which no object's does.
+        // The temporary file's name starts with a dot, which no object's does.
         let mut file = tempfile::NamedTempFile::new_in(directory)?;
         give_to_owner_of(directory, file.path());
         file.write_all(bytes)?;
@@ -177,7 +180,7 @@ impl Objects for Files {
             let names = entries(path, |name, kind| !kind.is_dir() && !name.starts_with('.') && Some(name) > after)?;
             let mut listed = Vec::new();
             for name in names.into_iter().take(limit) {
-                // It may have been deleted meanwhile.
+                // The file may have been deleted meanwhile.
                 listed.extend(
                     unless_missing(path.join(&name).metadata())?.map(|file| Listed { name, bytes: file.len() }),
                 );
@@ -206,7 +209,7 @@ mod tests {
         fs::set_permissions(&shared, fs::Permissions::from_mode(0o775)).unwrap();
         let folder = shared.path().join("app");
         for condition in [Condition::Absent, Condition::Version(version(b"a"))] {
-            assert!(Files { patience: Duration::ZERO }.write(&folder.join("root"), b"a", &condition).unwrap());
+            assert!(Files { timeout: Duration::ZERO }.write(&folder.join("root"), b"a", &condition).unwrap());
         }
         let paths = [folder.join("root"), folder.join(LOCK_FILE), folder, shared.path().to_owned()];
         assert_eq!(

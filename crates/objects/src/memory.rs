@@ -20,9 +20,9 @@ pub enum Conditions {
     IgnoresAbsent,
     IgnoresVersion,
     RejectsEveryVersion,
-    /// It enforces them, but takes a version only without its quotes.
+    /// The store enforces conditions, but takes a version only without its quotes.
     Unquoted,
-    /// It checks, and writes later.
+    /// The store checks, and writes later.
     NotAtomic,
     NotImplemented,
 }
@@ -194,7 +194,7 @@ impl MemoryStore {
 }
 
 impl Store for MemoryStore {
-    fn objects(&self, _patience: Duration) -> Box<dyn Objects + '_> {
+    fn objects(&self, _timeout: Duration) -> Box<dyn Objects + '_> {
         Box::new(self)
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
-    /// It may pass later.
+    /// The failure may pass later.
     #[error("{0}")]
     Unavailable(String),
     /// A setting or a permission is wrong.
@@ -38,7 +38,7 @@ pub enum Condition {
 /// A whole object.
 #[derive(Debug, Clone)]
 pub struct Object {
-    /// Its contents.
+    /// The object's contents.
     pub bytes: Bytes,
     /// Changes with them, like an `ETag`.
     pub version: String,
@@ -47,9 +47,9 @@ pub struct Object {
 /// An object in a listing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// Its name within the folder.
+    /// The object's name within the folder.
     pub name: String,
-    /// Its size.
+    /// The object's size.
     pub bytes: u64,
 }
 
@@ -82,8 +82,8 @@ pub trait Objects {
 
 /// A connection to one bucket, which threads share.
 pub trait Store: Send + Sync {
-    /// Its requests fail after `patience` without a response.
-    fn objects(&self, patience: Duration) -> Box<dyn Objects + '_>;
+    /// The requests fail after `timeout` without a response.
+    fn objects(&self, timeout: Duration) -> Box<dyn Objects + '_>;
     /// Runs a task that waits for those requests.
     fn block_on(&self, task: LocalBoxFuture<'_, ()>);
     /// The provider's clock, if a response has shown it.

@@ -86,7 +86,9 @@ impl Captures {
         let mut driver = self.driver.locked();
         let revision = driver.machine.revision();
         let decision = driver.step(self.started.elapsed().as_millis() as u64, input);
-        if let Some(files) = self.files.as_ref().filter(|_| driver.machine.revision() != revision) {
+        if let Some(files) = self.files.as_ref()
+            && driver.machine.revision() != revision
+        {
             files.barrier().note_new_members();
         }
         self.registry.rotations.settle(|| self.list());
@@ -124,7 +126,7 @@ impl Captures {
     fn follow_streams(&self) {
         self.record_renames_for(FIRST_REPORT);
         while self.report() {
-            let has_responded = self.is_last_start(Duration::ZERO) && self.stream.is_some();
+            let has_responded = self.check_last_start(Duration::ZERO) && self.stream.is_some();
             if has_responded {
                 for database in self.list() {
                     database.capture.retry_if_idle();
@@ -171,7 +173,7 @@ impl Captures {
     }
 
     /// Asks the server, and ends the run if another machine has started on the directory.
-    fn is_last_start(&self, timeout: Duration) -> bool {
+    fn check_last_start(&self, timeout: Duration) -> bool {
         match self.stream.as_ref().map(|stream| stream.is_taken_over(timeout)) {
             None | Some(Ok(false)) => return true,
             Some(Ok(true)) if self.view().has_ended => {}
@@ -230,7 +232,7 @@ impl Captures {
                     Input::Replicated(round, failed)
                 }
                 Decision::AwaitOwnership(round, oldest) => {
-                    let is_owner = self.is_last_start(timeout)
+                    let is_owner = self.check_last_start(timeout)
                         && oldest.is_none_or(|member| member.handle.capture.confirm_ownership(timeout));
                     // A renamed database is a new one too, and the response confirms that its old name is gone.
                     let is_recorded = is_owner && self.record_renames(timeout).is_ok();

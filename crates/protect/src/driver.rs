@@ -96,7 +96,9 @@ impl<F: Files, H: Host> Driver<F, H> {
             (Output::RemoveIfDeleted(member), Some(tree)) => {
                 let is_removed = host.remove_if_deleted(&member.handle)?;
                 // Another file may have its name, and no further event would show that.
-                tree.revisited.extend(is_removed.then(|| member.file.clone()));
+                if is_removed {
+                    tree.revisited.insert(member.file.clone());
+                }
                 if is_removed && host.has_freed_name(&member.handle) {
                     tree.freed.insert(member.file.clone());
                 } else {
@@ -107,7 +109,9 @@ impl<F: Files, H: Host> Driver<F, H> {
             (Output::Start(_), Some(tree)) if !machine.has_room() => return Err(too_many_databases(&tree.root)),
             (Output::Start(file), Some(tree)) => {
                 let handle = host.start(&file)?;
-                tree.revisited.extend(handle.is_none().then(|| file.clone()));
+                if handle.is_none() {
+                    tree.revisited.insert(file.clone());
+                }
                 Some(handle.map_or(Input::Vanished, |handle| Input::Joined(file, Origin::Created, handle)))
             }
             (Output::Settle(purpose), _) => Some(Input::Settled(purpose)),

@@ -81,11 +81,11 @@ impl DirectoryRecord {
 pub struct Inventory {
     /// The databases that have a stream, through capture or the extension.
     pub replicated: BTreeSet<PathBuf>,
-    /// Those of them that `protect` has been told to leave out since.
+    /// The replicated databases that `protect` has been told to leave out since.
     pub excluded: BTreeSet<PathBuf>,
     /// Every other path, unless it is excluded.
     pub uncovered: BTreeMap<PathBuf, Uncovered>,
-    /// Those of them that keep a protected directory from being protected.
+    /// The uncovered paths that keep a protected directory from being protected.
     pub gaps: BTreeSet<PathBuf>,
     /// The status of its other files, if they are protected. They are then not among the uncovered paths.
     pub files: Option<Status>,
@@ -94,7 +94,7 @@ pub struct Inventory {
 impl Inventory {
     /// Walks the directory. Symbolic links are not followed.
     /// # Errors
-    /// It cannot be read.
+    /// The directory cannot be read.
     pub fn of(directory: &Path) -> Result<Self, Error> {
         let mut found = Tree::new(OsFiles::default(), directory.canonicalize()?, &[]).scan(&|_| false)?;
         found.captured.retain(|file| !is_left_by_move(file));

@@ -249,6 +249,8 @@ impl<H: Clone> Machine<H> {
             }
         };
         assert_eq!(self.awake.len() + self.asleep.len(), self.members.len(), "each member is awake or asleep");
+        let is_released = outputs.iter().any(|output| matches!(output, Output::Decide(Decision::Release)));
+        assert!(self.is_open() || !is_released, "no response passes once the run has failed or ended");
         assert!(self.confirmed <= self.created, "only a database that was created is confirmed");
         outputs
     }

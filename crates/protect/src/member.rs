@@ -203,7 +203,9 @@ impl Launcher {
         setup.claim_guard = Some(guard.clone());
         setup.file_guard = self.registry.files.get().cloned();
         setup.has_responded = name.ownership.has_responded();
-        setup.root = self.directory.as_ref().filter(|_| name.is_in_directory()).map(|directory| directory.root.clone());
+        if name.is_in_directory() {
+            setup.root = self.directory.as_ref().map(|directory| directory.root.clone());
+        }
         setup.leaves_alone = name.matches(&self.left_alone);
         let options = Options { report: Arc::new(report), ..self.options.clone() };
         (Launch { name, has_stopped, guard }, options, setup)

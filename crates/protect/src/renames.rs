@@ -47,7 +47,7 @@ pub fn still_vacated(
 
 /// A database that is being captured.
 pub(crate) trait Captured {
-    /// Its path in the directory.
+    /// The database's path in the directory.
     fn relative(&self) -> &str;
     fn capture(&self) -> &Capture;
 }
@@ -94,7 +94,8 @@ impl Update {
         record.deleted.extend(self.deleted.iter().map(|(name, end)| (name.clone(), entry(*end))));
         // A start could not have restored more names either.
         let room = DATABASES_MAX.saturating_sub(record.renamed.len());
-        for (name, (end, _)) in self.renamed.iter().take(room) {
+        for (name, (end, new_name)) in self.renamed.iter().take(room) {
+            assert_ne!(name, new_name, "a start would leave out the only name of this database");
             record.deleted.remove(name);
             // A start in an outage repeats the renames of the run before it.
             if !record.renamed.get(name).is_some_and(|recorded| recorded.covers(end)) {

@@ -113,7 +113,8 @@ impl Log<'_> {
         let Some(gap) = ends.zip(starts).map(|(from, to)| from..to).filter(|gap| !gap.is_empty()).last() else {
             return Ok(());
         };
-        // A listing can miss a slot that is created meanwhile. Invariant 2 applies to the GET.
+        // A listing can miss a slot that is created meanwhile. Invariant 2: the GET counts only if the root
+        // still has the slot afterwards.
         let is_absent = matches!(self.get(&tail.root.slot(gap.start)).await, Ok(None) | Err(Error::Corrupt(_)));
         if is_absent && self.reload(&tail.root).await?.packed <= gap.start {
             self.remember_damage(&tail.root, gap.end);

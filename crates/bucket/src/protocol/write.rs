@@ -140,7 +140,7 @@ impl Log<'_> {
             if matches!(slot, Slot::Other | Slot::Absent) {
                 continue;
             }
-            // Invariant 2. Only a later owner can have packed this offset.
+            // Invariant 2: a slot below `packed` counts for nothing. Only a later owner can have packed this offset.
             let root = self.reload(&known).await?;
             require_owner(&root, epoch)?;
             self.find_gap(&tail, start).await?;

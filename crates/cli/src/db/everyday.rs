@@ -20,7 +20,7 @@ fn file_of(member: &Member) -> &Path {
 }
 
 pub(super) fn status(operand: &Operand, check: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
-    // It also shows the paths that are no members.
+    // A directory's status also shows the paths that are no members.
     if operand.path.is_dir() {
         return directory::status(&operand.path, check, json);
     }

@@ -64,7 +64,7 @@ pub(super) fn is_catalog(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
 
 /// The point-in-time window of the database at `url`. `None` keeps all history.
 pub(super) fn retention_ms(url: &str, nodes: &Nodes) -> Result<Option<u64>> {
-    // Its path is a prefix of all the others.
+    // The database's path is a prefix of all the others.
     let own = holder::of(url, Some(nodes)).list()?.into_iter().next();
     Ok(own.and_then(|database| database.contents?.retention_ms))
 }

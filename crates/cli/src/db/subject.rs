@@ -38,7 +38,7 @@ pub(super) struct Subject {
 }
 
 pub(super) struct Member {
-    /// Its path in the directory. Empty if the argument names it.
+    /// The database's path in the directory. Empty if the argument names it.
     pub name: String,
     /// Empty for a file that has no stream.
     pub url: String,
@@ -48,9 +48,9 @@ pub(super) struct Member {
 
 pub(super) fn resolve(operand: &Operand, prefer: Prefer, nodes: Option<&Nodes>) -> Result<Subject> {
     let Operand { path, url } = operand;
-    let patient = Options { nodes: nodes.cloned(), ..Options::default() };
-    let guess_url = || at_url(url, &Options { timeout: GUESS_TIMEOUT, ..patient.clone() }).ok().flatten();
-    let as_url = || Ok(at_url(url, &patient)?.unwrap_or_else(|| Subject::database(None, url.clone())));
+    let options = Options { nodes: nodes.cloned(), ..Options::default() };
+    let guess_url = || at_url(url, &Options { timeout: GUESS_TIMEOUT, ..options.clone() }).ok().flatten();
+    let as_url = || Ok(at_url(url, &options)?.unwrap_or_else(|| Subject::database(None, url.clone())));
     match prefer {
         _ if operand.is_whole_url() => as_url(),
         Prefer::Path if may_be_stream(path) => guess_url().map_or_else(|| at_path(path), Ok),

@@ -9,9 +9,9 @@ pub(super) enum Mode {
     /// The library, as it sees fit.
     Plain,
     /// The caller repeats a throttled request, because the library would do so too soon.
-    Patient,
+    LongTimeout,
     /// The caller also repeats one whose response is overdue.
-    Impatient,
+    ShortTimeout,
 }
 
 struct Attempt {

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 const HOLD_MAX: Duration = SILENCE_MIN;
 
 impl Store for CloudStore {
-    fn objects(&self, patience: Duration) -> Box<dyn Objects + '_> {
-        Box::new(Requests { provider: &self.provider, observed: &self.observed, patience })
+    fn objects(&self, timeout: Duration) -> Box<dyn Objects + '_> {
+        Box::new(Requests { provider: &self.provider, observed: &self.observed, timeout })
     }
 
     fn block_on(&self, task: LocalBoxFuture<'_, ()>) {
@@ -48,7 +48,7 @@ struct Requests<'a> {
     provider: &'a Provider,
     observed: &'a Observed,
     /// How long a response may take to begin.
-    patience: Duration,
+    timeout: Duration,
 }
 
 fn fault(Failure { kind, message }: Failure) -> Fault {
@@ -95,13 +95,13 @@ impl Requests<'_> {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            let time_left = self.patience.saturating_sub(started.elapsed());
+            let time_left = self.timeout.saturating_sub(started.elapsed());
             tokio::time::sleep(retries.pause_after(failure.kind, time_left).ok_or(failure)?).await;
         }
     }
 
     async fn download(&self, path: &Path) -> Result<Object, Error> {
-        let response = within(self.patience, self.provider.client.get(path)).await?;
+        let response = within(self.timeout, self.provider.client.get(path)).await?;
         let version = match self.provider.versions {
             Versions::ETag => response.meta.e_tag.clone(),
             Versions::Generation => response.meta.version.clone(),
@@ -111,7 +111,7 @@ impl Requests<'_> {
 
     async fn upload(&self, name: &str, payload: PutPayload, condition: Condition) -> Result<bool, Fault> {
         let path = path(name)?;
-        let limit = self.patience + Duration::from_secs(payload.content_length() as u64 / BYTES_PER_SECOND_MIN);
+        let limit = self.timeout + Duration::from_secs(payload.content_length() as u64 / BYTES_PER_SECOND_MIN);
         let is_conditional = condition != Condition::None;
         let mode = self.put_mode(condition);
         let upload = async || {
@@ -146,7 +146,7 @@ impl Requests<'_> {
         };
         let mut listed = Vec::new();
         while listed.len() < limit {
-            let Some(object) = within(self.patience, objects.try_next()).await? else { break };
+            let Some(object) = within(self.timeout, objects.try_next()).await? else { break };
             // Azure's emulator ignores the offset.
             if Some(&object.location) > after {
                 listed.extend(
@@ -218,7 +218,7 @@ impl Objects for Requests<'_> {
     fn folders<'a>(&'a self, folder: &'a str) -> Pending<'a, Vec<String>> {
         async move {
             let folder = path(folder)?;
-            let list = async || within(self.patience, self.provider.client.list_with_delimiter(Some(&folder))).await;
+            let list = async || within(self.timeout, self.provider.client.list_with_delimiter(Some(&folder))).await;
             let folders = self.with_retries(list).await.map_err(fault)?.common_prefixes;
             Ok(folders.iter().filter_map(|folder| folder.filename().map(str::to_owned)).collect())
         }
@@ -228,7 +228,7 @@ impl Objects for Requests<'_> {
     fn delete<'a>(&'a self, name: &'a str) -> Pending<'a, ()> {
         async move {
             let path = path(name)?;
-            match self.with_retries(async || within(self.patience, self.provider.client.delete(&path)).await).await {
+            match self.with_retries(async || within(self.timeout, self.provider.client.delete(&path)).await).await {
                 Err(failure) if failure.is_not_found() => Ok(()),
                 deleted => deleted.map_err(fault),
             }

@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn steady_link_never_loses_patience_and_a_quick_one_soon_does() {
+    fn steady_link_never_times_out_and_a_quick_one_soon_does() {
         for rate in [BYTES_PER_SECOND_MIN, 250_000, 2_500_000, 50_000_000] {
             for latency in [1, 40, 1_500].map(Duration::from_millis) {
                 let mut link = Link::default();

@@ -17,14 +17,14 @@ pub(super) struct Retries {
 }
 
 impl Retries {
-    pub const FIRST: Self = Self { mode: Mode::Impatient, was_denied: false };
+    pub const FIRST: Self = Self { mode: Mode::ShortTimeout, was_denied: false };
 
-    /// The pause before the next attempt, if there is one. `time_left` is what remains of the caller's patience.
+    /// The pause before the next attempt, if there is one. `time_left` is what remains of the caller's timeout.
     pub fn pause_after(&mut self, failure: FailureKind, time_left: Duration) -> Option<Duration> {
         match failure {
             // The link may have become slow, so the next attempt gets all the time that it needs.
-            FailureKind::Overdue if self.mode == Mode::Impatient => {
-                self.mode = Mode::Patient;
+            FailureKind::Overdue if self.mode == Mode::ShortTimeout => {
+                self.mode = Mode::LongTimeout;
                 Some(Duration::ZERO)
             }
             FailureKind::Denied if !self.was_denied => {

@@ -62,7 +62,10 @@ impl Observed {
     }
 
     fn record_date(&self, response: &reqwest::Response) {
-        let text = response.headers().get("date").filter(|_| response.status().is_success());
+        if !response.status().is_success() {
+            return;
+        }
+        let text = response.headers().get("date");
         if let Some(date) = text.and_then(|text| httpdate::parse_http_date(text.to_str().ok()?).ok()) {
             *self.date.locked() = Some((date, Instant::now()));
         }
@@ -89,8 +92,8 @@ impl InFlight {
         let shared = self.observed.silence_max();
         match self.mode {
             Mode::Plain => alone,
-            Mode::Patient => shared.max(alone),
-            Mode::Impatient => shared,
+            Mode::LongTimeout => shared.max(alone),
+            Mode::ShortTimeout => shared,
         }
     }
 
@@ -111,7 +114,7 @@ impl InFlight {
         self.drop_connections();
         attempt::report(Some(Seen::Silence));
         // The library does not repeat a request after an error of an unknown kind.
-        let kind = if self.mode == Mode::Impatient { HttpErrorKind::Unknown } else { HttpErrorKind::Timeout };
+        let kind = if self.mode == Mode::ShortTimeout { HttpErrorKind::Unknown } else { HttpErrorKind::Timeout };
         HttpError::new_boxed(kind, format!("no response within {} s", timeout.as_secs()).into())
     }
 }

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 /// How long a request may hang if the run can go on without it.
-const QUICK_PATIENCE: Duration = Duration::from_secs(2);
+const QUICK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A record that is older is read again before a claim, as after a long restore.
 const FRESH: Duration = Duration::from_millis(500);
 
@@ -60,11 +60,11 @@ fn admit(mark: Option<&Mark>, own: Option<&str>) -> Result<()> {
 /// Whether the URL's databases may be those of a protected directory above it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum Nesting {
-    /// They may.
+    /// A single file may belong to such a directory.
     File,
-    /// It has streams, but no directory has claimed it. They may, unless an interrupted start here has created them.
+    /// The URL has streams, but no directory has claimed it. An interrupted start here may also have created them.
     NewDirectory,
-    /// Only if its record says so.
+    /// The URL's record says whether its databases are.
     #[default]
     Settled,
 }
@@ -134,8 +134,8 @@ impl Ownership {
     }
 
     fn stream_retrying_for(&self, timeout: Duration) -> Result<WriterStream> {
-        let patience = if self.has_responded() { 5 * QUICK_PATIENCE } else { QUICK_PATIENCE };
-        Ok(WriterStream::new(&self.url, &Options { timeout, ..self.options.clone() }, patience)?)
+        let request_timeout = if self.has_responded() { 5 * QUICK_TIMEOUT } else { QUICK_TIMEOUT };
+        Ok(WriterStream::new(&self.url, &Options { timeout, ..self.options.clone() }, request_timeout)?)
     }
 
     pub fn read_record_ahead(&self) {
@@ -292,7 +292,7 @@ impl Ownership {
         state.seen = None;
     }
 
-    /// It does not wait for another thread's request.
+    /// This question does not wait for another thread's request.
     pub fn has_transfers(&self) -> bool {
         self.state.try_lock().is_ok_and(|state| state.has_entered && !state.transfers.is_empty())
     }

@@ -16,11 +16,11 @@ const STREAM_ROOT: &str = "/v1/stream/";
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Owner {
-    /// Its relative path.
+    /// The owner's relative path.
     pub name: String,
-    /// It is another protected directory, whose streams must be left alone.
+    /// The owner is another protected directory, whose streams must be left alone.
     pub is_directory: bool,
-    /// Its mark.
+    /// The deployment for which the owner's URL is marked.
     pub deployment: Option<String>,
 }
 

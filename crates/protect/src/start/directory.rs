@@ -104,7 +104,7 @@ impl DirectoryStart<'_> {
         vacated::leave_out_renamed(&mut files, &record.renamed, directory, self.tree, start.launcher)?;
         let chosen = self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local));
         let successors = chosen.transpose()?.unwrap_or_default();
-        // Their first upload needs the server, so they join like databases that the program has just created.
+        // A first upload needs the server, so new databases join as if the program had just created them.
         if !is_listed && start.config.gate.max_wait.is_some() {
             self.tree.revisited.extend(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)));
         }
@@ -170,7 +170,7 @@ impl DirectoryStart<'_> {
     /// Follows the databases' claims, whose starts may be refused.
     fn claim(&mut self, stream: &DirectoryStream, record: &WriterRecord, displaced: &BTreeSet<PathBuf>) -> Result<()> {
         let ownership = &self.directory.ownership;
-        // That stream holds no data, so one that has lost its root begins again.
+        // The stream of the directory's starts holds no data, so one that has lost its root begins again.
         let claim_again = |error| {
             let is_abandoned =
                 self.start.catalog.abandon_remains(&format!("{}{}", ownership.url, DirectoryStream::SUFFIX));

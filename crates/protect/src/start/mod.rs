@@ -46,9 +46,9 @@ struct Planned {
     name: Named,
     /// Refuses the start if the database is neither here nor in its stream.
     objection: Option<Error>,
-    /// Its stream is known to belong to no other application.
+    /// The database's stream is known to belong to no other application.
     is_listed: bool,
-    /// It is new, and its stream holds a database that was deleted.
+    /// The database is new, and its stream holds a database that was deleted.
     is_successor: bool,
 }
 
@@ -87,7 +87,9 @@ pub(crate) fn run(
         }
     }
     let has_only_files = found.is_empty() && files.as_ref().is_some_and(Opening::has_stored_files);
-    if let Some(directory) = directory.filter(|_| !has_only_files) {
+    if let Some(directory) = directory
+        && !has_only_files
+    {
         let all = Vec::from_iter(found.iter().map(|database| database.capture.started()));
         announce(&directory.root, &summary::of_directory(&all, &directory.ownership.url), &directory.ownership);
     }

@@ -144,7 +144,7 @@ pub(super) fn leave_out_displaced(
     let mut displaced = BTreeSet::new();
     for file in found.displacing.difference(&found.captured) {
         if !listed.remove(file) {
-            // Its stream was deleted.
+            // The displaced database's stream was deleted.
             UnusedFolder::remove_beside(file);
             found.uncovered.remove(file);
             continue;

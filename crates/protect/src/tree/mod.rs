@@ -180,7 +180,9 @@ impl<F: Files> Tree<F> {
         }
         for file in std::mem::take(&mut found.databases) {
             let is_stored = !self.is_foreign(&file) && self.stored.admit(&self.files, &file, may_be_upload(&file));
-            found.databases.extend((!is_stored).then_some(file));
+            if !is_stored {
+                found.databases.insert(file);
+            }
         }
     }
 

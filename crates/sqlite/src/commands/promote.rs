@@ -24,9 +24,9 @@ use std::path::Path;
 pub struct Promoted {
     /// `false` if it already did.
     pub changed: bool,
-    /// Its epoch.
+    /// The writer's epoch.
     pub epoch: u64,
-    /// Its last commit.
+    /// The database's last commit.
     pub commit: u64,
 }
 

@@ -133,7 +133,10 @@ fn read_earlier(disk: &dyn Disk, layout: &Layout) -> io::Result<Vec<Earlier>> {
 #[must_use]
 pub fn decode_earlier(bytes: &[u8]) -> Option<Vec<(u64, Offset)>> {
     let (body, digest) = bytes.split_last_chunk()?;
-    wire::decode(body.strip_prefix(EARLIER_HEADER).filter(|_| Digest::of(body).0 == *digest)?).ok()
+    if Digest::of(body).0 != *digest {
+        return None;
+    }
+    wire::decode(body.strip_prefix(EARLIER_HEADER)?).ok()
 }
 
 fn write_earlier(disk: &dyn Disk, layout: &Layout, earlier: &[Earlier]) -> io::Result<()> {

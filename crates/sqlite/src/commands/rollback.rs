@@ -79,7 +79,7 @@ pub struct RolledBack {
 impl Rollback {
     /// Restores the state that `target` selects, and the current one, into the empty directory `scratch`.
     /// # Errors
-    /// Those of a restore. `target` must be a commit or a time.
+    /// The errors of a restore. `target` must be a commit or a time.
     pub fn prepare(
         disk: Arc<dyn Disk>,
         url: &str,

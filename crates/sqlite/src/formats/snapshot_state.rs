@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 pub struct State {
     /// The stream offset of the snapshot; 0 if there is none.
     pub offset: u64,
-    /// Its commit.
+    /// The snapshot's commit.
     pub commit: u64,
-    /// That commit's time.
+    /// The time of the snapshot's commit.
     pub commit_ms: Option<u64>,
-    /// Its size; that of its latest image if it is incremental.
+    /// The snapshot's size, or the size of its latest image if it is incremental.
     pub bytes: u64,
     /// Whether it is stored as chunks.
     pub incremental: bool,

@@ -36,7 +36,7 @@ pub enum RepairError {
     /// The files or the stream cannot be used.
     #[error(transparent)]
     Stream(#[from] StreamError),
-    /// It would be unsafe or pointless: a code and the explanation.
+    /// The repair would be unsafe or pointless: a code and the explanation.
     #[error("{0}: {1}")]
     Refused(&'static str, String),
 }
@@ -148,9 +148,11 @@ pub(crate) fn adopt_changes(
     meta_file.save(&meta, true)?;
     let log = Log::open(disk.clone(), &layout, meta.binding.lineage, scanned)?;
     let mut record = log.begin()?;
-    let changes = match before.filter(|_| last == meta.checkpoint.lsn) {
-        Some(before) => Changes::find(&*file, &shape, before, (meta.checkpoint.pages, meta.checkpoint.checksum))?,
-        None => None,
+    let changes = match before {
+        Some(before) if last == meta.checkpoint.lsn => {
+            Changes::find(&*file, &shape, before, (meta.checkpoint.pages, meta.checkpoint.checksum))?
+        }
+        _ => None,
     };
     let checksum = match changes {
         Some(changes) => changes.encode(last + 1, &mut |bytes| record.write(bytes))?,

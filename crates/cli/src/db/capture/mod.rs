@@ -57,7 +57,7 @@ fn end(ending: Ending, is_protect: bool) -> Result<()> {
         _ => exit::with(Status::Failed, reason.to_string()),
     });
     let mut errors = stop_reason.into_iter().chain(ending.errors.into_iter().map(failure));
-    // It decides the status, and is printed last.
+    // The first error decides the status, and is printed last.
     let first = errors.next();
     for error in errors {
         eprintln!("highwater: {error:#}");

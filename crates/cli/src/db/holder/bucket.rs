@@ -118,7 +118,7 @@ impl Holder for InBucket<'_> {
 /// Gives an error its URL and exit status.
 fn failure(url: &str, error: &Error) -> anyhow::Error {
     match error {
-        // It names the URL itself, unless that holds a secret.
+        // The text names the URL itself, unless that holds a secret.
         Error::Setup(text) => exit::with(Status::Wrong, text.clone()),
         _ if error.is_mistake() => exit::with(Status::Wrong, format!("{url}: {error}")),
         _ if error.is_temporary() => exit::with(Status::Later, format!("{url}: {error}")),

@@ -82,7 +82,9 @@ pub(super) fn run(
     }
     let changed_paths = takeover.map(|it| it.roll_back(at.0, &created_later)).transpose().map_err(failure);
     let changed_paths = changed_paths.with_context(stopped_at_files)?.map(|count| count + returned);
-    if let Some(count) = changed_paths.filter(|_| !json) {
+    if let Some(count) = changed_paths
+        && !json
+    {
         println!("{count} other path(s) are as they were");
     }
     if json {

@@ -132,6 +132,7 @@ impl<H: Host> Cutter<H> {
         for (job, result) in finished {
             self.finish_job(&job, result);
         }
+        assert!(self.draft.pinned.is_empty(), "the chunks of a cut are stored before its entries");
         self.host.require_in_place()?;
         self.check_replication(&note);
         let changes = self.take_changes();
@@ -144,6 +145,8 @@ impl<H: Host> Cutter<H> {
             inbox.stored_pass = inbox.stored_pass.max(stored_pass);
             inbox.covered_pass = inbox.covered_pass.max(covered_pass);
             inbox.equal_ms = inbox.equal_ms.max(time_ms);
+            assert!(inbox.covered_pass <= inbox.stored_pass, "no response passes before its files are stored");
+            assert!(inbox.stored_pass <= inbox.pass, "only a pass that has run can be stored");
         });
         // Invariant 5: only now may a stream get a row that names one of these files.
         self.host.release(&note.commits);

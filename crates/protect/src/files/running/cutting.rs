@@ -165,12 +165,14 @@ impl Cutting {
             return Ok(());
         }
         // A bucket charges for each append, as for a database's.
-        let pacing = self.cutter.host.writer.store.remote.stream().transport().pacing.filter(|_| !is_closing);
+        let pacing = if is_closing { None } else { self.cutter.host.writer.store.remote.stream().transport().pacing };
         let due_ms = pacing.map_or(0, |pacing| self.pacer.next_at_ms(pacing, true));
         std::thread::sleep(Duration::from_millis(due_ms).saturating_sub(self.started.elapsed()));
         let (began_ms, cuts_before) = (self.started.elapsed().as_millis() as u64, self.cutter.catalog.cuts);
         self.cutter.cut(finished.files)?;
-        if let Some(pacing) = pacing.filter(|_| self.cutter.catalog.cuts > cuts_before) {
+        if let Some(pacing) = pacing
+            && self.cutter.catalog.cuts > cuts_before
+        {
             self.pacer.record(pacing, began_ms);
         }
         self.shared.barrier.has_cut.notify_all();
@@ -218,7 +220,7 @@ impl Cutting {
         let mut paths = cutter.known.paths().range(self.recheck_from.clone()..);
         for (name, version) in paths.by_ref().take(count) {
             let is_same = |stat: crate::files::entry::Stat| match version.kind {
-                // Its times change with each of a database's journals.
+                // A folder's times change with each of a database's journals.
                 Kind::Directory => (stat.stamp.device, stat.stamp.inode) == (version.stamp.device, version.stamp.inode),
                 _ => stat.stamp == version.stamp,
             };

@@ -127,7 +127,7 @@ impl Running {
     }
 }
 
-/// It has its own thread, because a cut waits out an outage.
+/// The report has its own thread, because a cut waits out an outage.
 fn report(shared: &Shared, members: &dyn Members) {
     let mut logged = None;
     let mut rebuilt_at = Instant::now();

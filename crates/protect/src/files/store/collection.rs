@@ -85,6 +85,7 @@ impl Collection {
         }
         add_later_cuts(writer, &mut replay, &mut needed)?;
         let latest = store_image(writer, &lease, &replay.catalog, replay.offset)?;
+        assert!(replay.catalog.chunk_ids().all(|id| needed.contains(&id)), "no chunk of a current file is deleted");
         let manifest = Manifest { published_ms: now_ms, oldest, latest };
         Ok(Self { manifest, lost: audit(writer, &needed)?, needed, replay: Some(replay), _images: lease })
     }
@@ -102,7 +103,9 @@ impl Collection {
         let Self { manifest, mut needed, replay, _images, .. } = self;
         needed.extend(manifest.oldest.chunks.iter().chain(&manifest.latest.chunks));
         writer.publish(&manifest, writer.store.manifest_digest()?, || {
-            if let Some(mut replay) = replay.filter(|_| !active(Bug::FilesCollectLateCuts)) {
+            if let Some(mut replay) = replay
+                && !active(Bug::FilesCollectLateCuts)
+            {
                 add_later_cuts(writer, &mut replay, &mut needed)?;
             }
             Ok(needed)

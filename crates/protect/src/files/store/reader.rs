@@ -190,7 +190,7 @@ pub(crate) struct Replay {
     pub decoded: u64,
     unread: Bytes,
     is_at_end: bool,
-    /// Those of an unfinished cut.
+    /// The parts of an unfinished cut.
     parts: Vec<Cut>,
 }
 
@@ -222,6 +222,7 @@ impl Replay {
     }
 
     pub fn apply(&mut self, cut: &Cut) {
+        assert!(self.parts.is_empty(), "an image never ends inside a cut");
         self.catalog.apply(cut);
         self.offset = self.decoded;
     }

@@ -49,6 +49,9 @@ pub(crate) fn upload(writer: &Writer, lease: &Lease, files: &[Upload<Pin>]) -> R
         } else {
             own.into_iter().collect::<io::Result<_>>().map(Content::Chunks)
         };
+        if let Ok(content) = &content {
+            assert_eq!(content.bytes(), stat.stamp.bytes, "an entry has every byte of its file");
+        }
         results.push(content.map(|content| Uploaded { stat: *stat, content, is_torn: pin.was_rewritten(stat) }));
     }
     Ok(results)
@@ -56,7 +59,7 @@ pub(crate) fn upload(writer: &Writer, lease: &Lease, files: &[Upload<Pin>]) -> R
 
 struct Part {
     range: Range<u64>,
-    /// It is known without reading it.
+    /// The chunk, if it is known without a read.
     unchanged: Option<Chunk>,
 }
 

@@ -151,6 +151,7 @@ impl Writer {
     fn claim_again(&self, position: &mut Position) -> Result<()> {
         let claim =
             self.persist(|| Self::claim(self.store.clone(), self.id, self.current_claim(), Some(position.end)))?;
+        assert!(claim.current_claim().epoch > self.epoch.load(SeqCst), "only a higher epoch fences late requests");
         *position = Position { seq: 1, end: claim.end() };
         self.epoch.store(claim.current_claim().epoch, SeqCst);
         Ok(())
@@ -236,13 +237,16 @@ impl Writer {
         replaces: Option<Digest>,
         needed: impl FnOnce() -> Result<HashSet<ChunkId>>,
     ) -> Result<()> {
+        assert!(manifest.oldest.offset <= manifest.latest.offset, "retention keeps every cut after the latest image");
         let publication = self.publication.write().unwrap_or_else(PoisonError::into_inner);
         self.resolve_doubt()?;
         // Before `needed` reads the last cuts: a lease ends only after the append that names its chunks.
         let leases = Vec::from_iter(self.leases.locked().iter().filter_map(Weak::upgrade));
         let mut kept = needed()?;
-        for lease in leases.iter().filter(|_| !active(Bug::FilesCollectUploads)) {
-            kept.extend(lease.ids.locked().iter());
+        if !active(Bug::FilesCollectUploads) {
+            for lease in &leases {
+                kept.extend(lease.ids.locked().iter());
+            }
         }
         let mut stored = self.stored.locked();
         stored.retain(|id| kept.contains(id) || active(Bug::FilesReuseCollected));

@@ -29,7 +29,7 @@ const REPORT: Duration = Duration::from_millis(250);
 pub struct Pushed {
     /// Commits that were pending when it began.
     pub commits: u64,
-    /// Their bytes.
+    /// The size of the sent commits.
     pub bytes: u64,
     /// The last commit, which the stream now holds like all before it.
     pub lsn: u64,
@@ -52,7 +52,7 @@ pub enum PushError {
     /// The database does not open.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Its stream cannot be addressed.
+    /// The database's stream cannot be addressed.
     #[error(transparent)]
     Stream(#[from] StreamError),
     /// The push timed out, or the database stopped.
@@ -67,7 +67,7 @@ pub enum PushError {
     Lost {
         /// The database.
         path: String,
-        /// Its stream.
+        /// The database's stream.
         url: String,
         /// Where the stream ends.
         found: u64,
@@ -82,7 +82,7 @@ pub enum PushError {
     Replaced {
         /// The database.
         path: String,
-        /// Its stream.
+        /// The database's stream.
         url: String,
     },
 }

@@ -54,7 +54,7 @@ pub enum VerifyError {
     /// The database does not open.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// Its stream cannot be read.
+    /// The database's stream cannot be read.
     #[error(transparent)]
     Stream(#[from] StreamError),
     /// The stream is not the one that the database is bound to.
@@ -62,7 +62,7 @@ pub enum VerifyError {
     OtherStream {
         /// The database.
         path: String,
-        /// Its stream.
+        /// The database's stream.
         bound: String,
         /// The stream that was named.
         given: String,
@@ -160,7 +160,7 @@ fn verify_attached(
     drop(engine.sync_backfilled());
     let in_file = engine.meta().checkpoint.lsn;
     let result = (engine.visible_lsn() == in_file).then(|| verify_open(disk, &engine, url, client, progress));
-    let result = result.filter(|_| engine.visible_lsn() == in_file);
+    let result = if engine.visible_lsn() == in_file { result } else { None };
     drop(snapshots);
     engine.close();
     result.transpose()

@@ -39,7 +39,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) enum Handling {
     #[default]
     Followed,
-    /// That release switched the file to WAL mode.
+    /// An earlier release switched the file to WAL mode.
     Switched,
     Watched,
     AlwaysWatched,
@@ -106,7 +106,10 @@ impl Record {
 
     /// Changes only the directories that this start has created, and each of them once.
     pub fn restore_directories(&self, context: &Context) -> io::Result<()> {
-        let Some(setup) = context.setup.as_ref().filter(|_| !self.directories.is_empty()) else { return Ok(()) };
+        if self.directories.is_empty() {
+            return Ok(());
+        }
+        let Some(setup) = &context.setup else { return Ok(()) };
         self.file.claim_tree(&context.folder)?;
         for (path, access) in directories_of(context).zip(&self.directories) {
             let is_new = lock(&setup.new_directories).remove(path);
@@ -125,7 +128,7 @@ impl Access {
         Some(Self { uid: file.uid(), gid: file.gid(), ..Self::own(mode) })
     }
 
-    /// That of the source.
+    /// The mode and the owner of the source.
     pub fn of(context: &Context) -> Option<Self> {
         let is_rollback = context.has_rollback_journal() || context.is_source_empty();
         Some(Self::at(&context.source.database)?.with_rollback(is_rollback))
@@ -220,8 +223,8 @@ pub fn create_directories(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-fn stream(url: &str, options: &Options, patience: Duration) -> Result<LineStream> {
-    LineStream::new(&format!("{}{STREAM_SUFFIX}", url.trim_end_matches('/')), CONTENT_TYPE, options, patience)
+fn stream(url: &str, options: &Options, timeout: Duration) -> Result<LineStream> {
+    LineStream::new(&format!("{}{STREAM_SUFFIX}", url.trim_end_matches('/')), CONTENT_TYPE, options, timeout)
 }
 
 fn record(stream: &LineStream, record: &Record) -> Result<()> {
@@ -342,7 +345,7 @@ pub fn forget_access(url: &str, options: Options) -> std::result::Result<(), Cap
 
 /// Gives the database at `to` the mode and owner that were recorded for the one at `from`.
 /// # Errors
-/// They could not be read or recorded.
+/// The mode and the owner could not be read or recorded.
 pub fn copy_access(from: &str, to: &str, options: Options) -> std::result::Result<(), CaptureError> {
     match fetch(from, &options)? {
         Some(access) => record(&stream(to, &options, options.timeout)?, &access),
@@ -355,12 +358,12 @@ pub(crate) struct Publisher {
     url: String,
     published: Option<Record>,
     retry_at: Instant,
-    patience: Duration,
+    timeout: Duration,
 }
 
 impl Publisher {
     pub fn new(url: &str) -> Self {
-        Self { url: url.to_owned(), published: None, retry_at: Instant::now(), patience: PUBLISH_TIMEOUT }
+        Self { url: url.to_owned(), published: None, retry_at: Instant::now(), timeout: PUBLISH_TIMEOUT }
     }
 
     pub fn will_retry(&self) -> bool {
@@ -379,10 +382,10 @@ impl Publisher {
             self.published = Some(access);
             return Some(file);
         }
-        match stream(&self.url, &context.options, self.patience).and_then(|stream| record(&stream, &access)) {
+        match stream(&self.url, &context.options, self.timeout).and_then(|stream| record(&stream, &access)) {
             Err(error) if error.class() == Class::Outage => {
                 self.retry_at = Instant::now() + PUBLISH_INTERVAL;
-                self.patience = RETRY_TIMEOUT;
+                self.timeout = RETRY_TIMEOUT;
             }
             Err(error) if !access.is_default() => {
                 context.notice(format!(

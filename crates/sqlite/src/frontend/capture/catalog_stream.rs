@@ -23,7 +23,7 @@ impl CatalogStream {
     /// The first bytes of each of its appends, and of its manifest.
     pub const MAGIC: [u8; 8] = FILES_MAGIC;
 
-    /// It makes no request. Later ones are retried for the options' timeout.
+    /// Sends no request. Later requests are retried for the options' timeout.
     /// # Errors
     /// The URL or the client's settings are invalid.
     pub fn new(url: &str, options: &Options) -> Result<Self, CaptureError> {
@@ -64,14 +64,14 @@ impl CatalogStream {
 
     /// Creates the stream if it is missing.
     /// # Errors
-    /// It may not exist.
+    /// The stream may not exist.
     pub fn create(&self) -> Result<Head, CaptureError> {
         Ok(self.remote().find_or_create()?.head)
     }
 
     /// Whether the stream is a catalog. `None` if it is missing, empty or damaged.
     /// # Errors
-    /// It cannot be read.
+    /// The stream cannot be read.
     pub fn is_catalog(&self) -> Result<Option<bool>, CaptureError> {
         let Some(head) = self.head()? else { return Ok(None) };
         if head.content_type != CONTENT_TYPE {
@@ -95,7 +95,7 @@ impl CatalogStream {
 
     /// Repeats a request while its failure is temporary. `None` if the stored bytes are damaged.
     /// # Errors
-    /// Its last failure.
+    /// The request's last failure.
     pub fn request<T>(&self, attempt: impl Fn() -> Answer<T>) -> Result<Option<T>, CaptureError> {
         Ok(self.remote().request_unless_corrupt(DAMAGE_REPORTS_MAX, attempt)?)
     }

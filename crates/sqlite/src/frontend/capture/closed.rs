@@ -29,7 +29,10 @@ fn observe(context: &Context, at: Checkpoint) -> Option<Closed> {
 /// Notes the files after an orderly end at this commit. Without the note, the next start compares them.
 pub(super) fn record(context: &Context, at: Checkpoint) {
     let is_large = context.source.database.metadata().is_ok_and(|file| file.len() >= DATABASE_BYTES_MIN);
-    let Some(closed) = observe(context, at).filter(|_| is_large) else { return };
+    if !is_large {
+        return;
+    }
+    let Some(closed) = observe(context, at) else { return };
     closed.source.await_next_tick();
     closed.mirror.await_next_tick();
     drop(State::update(context, |state| state.closed = state.is_source_unchanged(context).then_some(closed)));

@@ -28,7 +28,7 @@ enum End {
     Unknown,
     Missing,
     At(Incarnation, Offset),
-    /// It ended there, and has been missing since. It may come back, as a mount does.
+    /// The stream ended there, and has been missing since. It may come back, as a mount does.
     Lost(Incarnation, Offset),
 }
 
@@ -58,15 +58,15 @@ impl DirectoryStream {
     /// How often [`Self::report`] must be called.
     pub const REPORT_INTERVAL: Duration = Duration::from_millis(copies::INTERVAL_MS);
 
-    /// It makes no request.
+    /// Sends no request.
     /// # Errors
     /// The URL or the client's settings are invalid.
     pub fn new(url: &str, options: &Options) -> Result<Self, CaptureError> {
         let url = format!("{}{}", url.trim_end_matches('/'), Self::SUFFIX);
         let remote = RemoteStream::new(&url, options.client())?;
-        let mut impatient = options.client();
-        impatient.client.patience = REPORT_TIMEOUT;
-        let reporter = RemoteStream::new(&url, impatient)?.until(Some(Instant::now()));
+        let mut quick = options.client();
+        quick.client.patience = REPORT_TIMEOUT;
+        let reporter = RemoteStream::new(&url, quick)?.until(Some(Instant::now()));
         Ok(Self { remote, reporter, timeout: options.timeout, known: Mutex::new(End::Unknown) })
     }
 

@@ -67,7 +67,7 @@ pub struct Health {
     pub condition: Option<String>,
     /// Commits that are captured, and that the stream lacks.
     pub pending_commits: u64,
-    /// Their size in the log.
+    /// The size of the pending commits in the log.
     pub pending_bytes: u64,
     /// How long ago the oldest of them was captured, or capture started.
     pub oldest_pending: Duration,

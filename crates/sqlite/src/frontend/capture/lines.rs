@@ -20,10 +20,10 @@ pub(crate) struct LineStream {
 }
 
 impl LineStream {
-    /// Each request is tried once, and fails after `patience` without progress.
-    pub fn new(url: &str, content_type: &'static str, options: &Options, patience: Duration) -> Result<Self> {
+    /// Each request is tried once, and fails after `timeout` without progress.
+    pub fn new(url: &str, content_type: &'static str, options: &Options, timeout: Duration) -> Result<Self> {
         let mut client = options.client();
-        client.client.patience = patience;
+        client.client.patience = timeout;
         Ok(Self { remote: RemoteStream::new(url, client)?.until(Some(Instant::now())), content_type })
     }
 

@@ -6,7 +6,7 @@ use crate::local::settings;
 use std::io;
 
 impl Retention {
-    /// That of the mirror, if it has the setting.
+    /// The window of the mirror, if it has the setting.
     pub(super) fn load(context: &Context) -> Option<Self> {
         let has_setting = context.mirror.settings().exists();
         has_setting.then(|| Self(settings::retention_ms(&*context.disk, &context.mirror.database)))

@@ -56,15 +56,15 @@ pub struct Setup {
 pub(crate) struct Predecessor {
     /// `None` if it was deleted in an earlier run.
     pub meta: Option<Meta>,
-    /// Those of the commits at which its stream may end.
+    /// The checksums of the commits at which its stream may end.
     pub checksums: Vec<u64>,
-    /// Its file has left the name, rather than being truncated or overwritten.
+    /// The database's file has left the name, rather than being truncated or overwritten.
     pub has_moved: bool,
 }
 
 /// Keeps a capture from taking over a stream that belongs to another application.
 pub trait ClaimGuard: std::fmt::Debug + Send + Sync {
-    /// It may make requests.
+    /// Asks whether the stream may be claimed, which can take requests.
     /// # Errors
     /// Why the stream may not be claimed now. The replicator asks again later.
     fn check(&self) -> Result<(), String>;

@@ -22,7 +22,7 @@ pub struct WriterRecord {
     /// Existing databases whose first upload has begun and is not known to have ended. Each is a path in the
     /// directory, or empty for the database at the URL itself.
     pub transfers: BTreeSet<String>,
-    /// Its databases belong to a protected directory above it, which takes them back at its next start.
+    /// The URL's databases belong to a protected directory above it, which takes them back at its next start.
     pub part: bool,
     /// The old paths of databases that are replicated under a new one. An entry counts only while the stream of that
     /// path still has this end.
@@ -40,31 +40,31 @@ impl WriterStream {
     /// Follows the URL of the database or the directory.
     pub const SUFFIX: &str = "/.protect/writer";
 
-    /// It makes no request. Later ones fail after `patience` without progress, and are retried for the options' timeout.
+    /// Sends no request. Requests fail after `timeout` without progress, and are retried for the options' timeout.
     /// # Errors
     /// The URL or the client's settings are invalid.
-    pub fn new(url: &str, options: &Options, patience: Duration) -> Result<Self, CaptureError> {
+    pub fn new(url: &str, options: &Options, timeout: Duration) -> Result<Self, CaptureError> {
         let url = format!("{}{}", url.trim_end_matches('/'), Self::SUFFIX);
-        Ok(Self(LineStream::new(&url, CONTENT_TYPE, options, patience)?.retrying_for(options.timeout)))
+        Ok(Self(LineStream::new(&url, CONTENT_TYPE, options, timeout)?.retrying_for(options.timeout)))
     }
 
     /// The record, which is empty if none was written.
     /// # Errors
-    /// It could not be read.
+    /// The record could not be read.
     pub fn read(&self) -> Result<WriterRecord, CaptureError> {
         Ok(self.0.last()?.unwrap_or_default())
     }
 
     /// Replaces the record.
     /// # Errors
-    /// It may not have been stored.
+    /// The record may not have been stored.
     pub fn write(&self, record: &WriterRecord) -> Result<(), CaptureError> {
         self.0.append(record)
     }
 
     /// Deletes the record, if there is one.
     /// # Errors
-    /// It may not have been deleted.
+    /// The record may not have been deleted.
     pub fn delete(&self) -> Result<(), CaptureError> {
         self.0.delete()
     }

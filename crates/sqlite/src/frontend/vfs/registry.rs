@@ -338,7 +338,7 @@ impl Registry {
         closed.scheduler.opened(&real);
         let unsent = closed.unsent.remove(&real);
         if unsent.is_some() {
-            // It may have freed a turn.
+            // The change may have freed a turn.
             closed.wake();
         }
         drop(maps);
@@ -444,7 +444,9 @@ impl Registry {
     ) -> Result<T, Failure> {
         let slot = self.slot(path);
         let mut state = lock(&slot.state);
-        if let Some(open) = state.open.clone().filter(|_| state.applications > 0) {
+        if let Some(open) = state.open.clone()
+            && state.applications > 0
+        {
             state.applications += 1;
             drop(state);
             let result = body(&open.database, open.replication.as_deref());
@@ -504,7 +506,10 @@ impl Registry {
             return;
         }
         state.applications -= 1;
-        let Some(open) = state.open.clone().filter(|_| state.applications == 0) else { return };
+        if state.applications > 0 {
+            return;
+        }
+        let Some(open) = state.open.clone() else { return };
         open.closes.fetch_add(1, Ordering::SeqCst);
         drop(state);
         let stays = open.replication.is_some()

@@ -33,9 +33,9 @@ use thiserror::Error;
 /// The stream that a database is bound to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BoundStream {
-    /// Its URL.
+    /// The stream's URL.
     pub url: String,
-    /// Its incarnation ID, which changes when the stream is recreated or restored.
+    /// The stream's incarnation ID, which changes when the stream is recreated or restored.
     pub incarnation: Incarnation,
     /// The cluster ID.
     pub cluster_id: String,
@@ -69,13 +69,13 @@ pub type BindProgress<'a> = &'a mut dyn FnMut(u64, u64);
 /// What binding did.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Bound {
-    /// It was bound to this URL before; nothing changed.
+    /// The file was bound to this URL before; nothing changed.
     Already,
     /// A new database.
     Created,
     /// An existing database, logged whole as the first commit.
     Existing {
-        /// Its pages.
+        /// The file's pages.
         pages: u32,
     },
 }
@@ -83,10 +83,10 @@ pub enum Bound {
 /// Why a bind or restore failed. The file is unchanged, and the message says what to do.
 #[derive(Debug, Error)]
 pub enum BindError {
-    /// It is open elsewhere, or its binding cannot be read.
+    /// The database is open elsewhere, or its binding cannot be read.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// It is bound to another stream.
+    /// The database is bound to another stream.
     #[error(
         "bound_elsewhere: {path} is bound to {url}; if that stream moved, run `highwater db set-url`. \
          Otherwise copy it with `VACUUM INTO` and bind the copy to \

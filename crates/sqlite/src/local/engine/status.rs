@@ -105,8 +105,11 @@ impl Engine {
     /// Publishes the status page if something changed since the last time, and this process still owns it.
     pub(super) fn publish_if_changed(&self) {
         let owned = lock(&self.owned);
+        if !*owned {
+            return;
+        }
         let mut status = lock(&self.status);
-        let Some(ticks) = status.due_in.filter(|_| *owned) else { return };
+        let Some(ticks) = status.due_in else { return };
         status.due_in = ticks.checked_sub(1);
         drop(status);
         if ticks > 0 {

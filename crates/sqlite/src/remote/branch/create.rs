@@ -49,7 +49,7 @@ pub struct BranchOptions {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Created {
-    /// Its stream URL.
+    /// The branch's stream URL.
     #[serde(default)]
     pub url: String,
     /// The last commit that it shares with its source.

@@ -85,7 +85,7 @@ impl Standby {
         requested.max(lock(&self.disk_failures).1.saturating_duration_since(Instant::now()))
     }
 
-    /// Its connection, and a text that is equal for the databases that can share one.
+    /// The standby's connection, and a text that is equal for the databases that can share one.
     pub fn connection(&self) -> Option<(String, RemoteStream)> {
         let remote = self.remote(Duration::ZERO).ok()?;
         let binding = self.engine.binding();
@@ -357,9 +357,11 @@ impl Standby {
     /// The error of a commit that could not take the stream over. It names the cause if that does not end by itself.
     pub fn explain(&self, stale: Stale) -> String {
         let rejection = lock(&self.takeover_rejection).take().or_else(|| Report::load(&self.engine.shared).rejection());
-        match rejection.filter(|_| [NOT_CLAIMED, OWNER_UNKNOWN].contains(&stale)) {
-            Some(cause) => format!("stale: the transaction was rolled back, because of {cause}"),
-            None => stale.0.to_owned(),
+        match rejection {
+            Some(cause) if [NOT_CLAIMED, OWNER_UNKNOWN].contains(&stale) => {
+                format!("stale: the transaction was rolled back, because of {cause}")
+            }
+            _ => stale.0.to_owned(),
         }
     }
 
@@ -407,8 +409,9 @@ impl Standby {
             Some(remote) => remote,
             None => {
                 let options = (self.client)();
-                let patience = if self.engine.remote.transport.is_prompt { REQUEST_TIMEOUT } else { options.patience };
-                let client = ConnectOptions::from(Options { patience, ..options });
+                let request_timeout =
+                    if self.engine.remote.transport.is_prompt { REQUEST_TIMEOUT } else { options.patience };
+                let client = ConnectOptions::from(Options { patience: request_timeout, ..options });
                 RemoteStream::new(&url, client.or_remembered(self.engine.disk(), self.engine.layout())?)?
             }
         };

@@ -167,7 +167,7 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
             let error = lock(&self.condition).clone();
             Report { interval_ms: expected.as_millis() as u64, error, ..copies::identify(&self.engine) }
         });
-        // Its connection is closed afterwards, so that an idle database holds no socket.
+        // The checker's connection is closed afterwards, so that an idle database holds no socket.
         let checker = Standby::new(self.engine.clone(), Box::new(self.client.clone()));
         let is_closed = self.is_closed.clone();
         let failures = self.failures.clone();

@@ -117,7 +117,7 @@ impl RemoteStream {
         self.recent().map_or_else(|| self.find(), |found| Ok(Some(found)))
     }
 
-    /// It makes no request.
+    /// The metadata that this process has read a moment ago. Sends no request.
     pub(crate) fn recent(&self) -> Option<StreamInfo> {
         let recent = self.stream.recent_state()?.into_answer();
         Some(StreamInfo { identity: recent.identity?, head: recent.answer.done()? })

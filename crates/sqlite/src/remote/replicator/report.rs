@@ -37,12 +37,10 @@ impl Report {
         let to_wall = |at: u64| (wall().0 + at).saturating_sub(now);
         let before = Self::load(shared);
         let condition = snapshot.condition.map(|(condition, _)| condition.kind());
+        let held_since = if before.condition == condition { before.since } else { None };
         let report = Self {
             state: Some(WriterState::named(snapshot.state)),
-            since: before
-                .since
-                .filter(|_| before.condition == condition)
-                .or(snapshot.condition.map(|(_, since)| to_wall(since))),
+            since: held_since.or(snapshot.condition.map(|(_, since)| to_wall(since))),
             condition,
             attempts: snapshot.attempts,
             retry_at: snapshot.retry_at.map(to_wall),

@@ -207,7 +207,7 @@ impl<'a> Source<'a> {
     }
 
     fn oldest_image(&self) -> Option<&Image> {
-        self.manifest.images.last().filter(|_| self.snapshot.head.retained > Offset(0))
+        if self.snapshot.head.retained > Offset(0) { self.manifest.images.last() } else { None }
     }
 
     /// Rebuilds the database for `path`, starting over if a new snapshot gets in the way.
@@ -433,7 +433,9 @@ impl<'a> Source<'a> {
             count(bytes.len(), reader.lsn());
             Ok(reader.is_done())
         })?;
-        if let Some(Offset(at)) = corrupt_at.filter(|_| !reader.is_done()) {
+        if let Some(Offset(at)) = corrupt_at
+            && !reader.is_done()
+        {
             let holder = self.remote.transport().holder;
             return Err(corrupt(&self.remote.url(), reader, format!("the {holder} has lost the bytes at offset {at}")));
         }

@@ -93,7 +93,8 @@ impl<'a> Attempt<'a> {
         let expired = images.iter().map(|image| image.boundary).find(|at| self.input.has_expired(*at));
         let limit = if publishes && trigger == Trigger::Busy { self.input.trailing_limit() } else { u64::MAX };
         let retained = expired.map(|at| at.offset.0.min(limit)).filter(|offset| *offset > state.retained_offset);
-        for image in images.iter().filter(|_| publishes || retained.is_some()) {
+        let to_verify = if publishes || retained.is_some() { &images[..] } else { &[] };
+        for image in to_verify {
             let mut verifier = Verifier::new(image.bytes.end - image.bytes.start).map_err(BindError::Io)?;
             source.read_snapshot(image.bytes.clone(), &mut |bytes| verifier.push(bytes))?;
         }

@@ -257,7 +257,9 @@ impl Run<'_, '_> {
         let cutoff =
             input.cutoff().map(Millis).filter(|cutoff| Some(*cutoff) >= manifest.window_start.max(oldest.time));
         let mut start = None;
-        if let Some(time) = cutoff.filter(|_| has_start) {
+        if let Some(time) = cutoff
+            && has_start
+        {
             let (image, window_start) = self.rebuild(Until { lsn, time }, &|at| input.has_expired(at))?;
             manifest.window_start = window_start.or(manifest.window_start);
             start = image;

@@ -74,7 +74,7 @@ impl PolicyInput {
     /// Drops images that are not needed. The first is the latest, and stays.
     pub(super) fn prune_images(self, images: &mut Vec<Image>, keeps_oldest: bool, keeps_spaced: bool) {
         let time = |image: &Image| image.restorable().time.map_or(0, |time| time.0);
-        let spacing_ms = self.spacing_ms().filter(|_| keeps_spaced);
+        let spacing_ms = if keeps_spaced { self.spacing_ms() } else { None };
         let mut kept: Vec<Image> = Vec::new();
         for image in images.split_off(images.len().min(1)).into_iter().rev() {
             let is_needed = match kept.last() {

@@ -22,10 +22,10 @@ const BLOCK_BYTES: usize = 1 << 20;
 pub(crate) struct Image {
     pub source: Arc<Source>,
     pub snapshot: Snapshot,
-    /// That of the stream, unless the file does not fit it.
+    /// The page size of the stream, unless the file does not fit it.
     pub page_size: u32,
     pub pages: PageNumber,
-    /// It is taken to equal the mirror, but was not read. No later commit may be logged until it has been.
+    /// The image is taken to equal the mirror, but was not read. No later commit may be logged until it has been.
     pub is_unchecked: bool,
     pub base: Base,
     staged: StagedPages,
@@ -159,7 +159,7 @@ impl Image {
         if self.staged.read(number, page)? { Ok(()) } else { self.base.read(number, page) }
     }
 
-    /// That of the mirror, and its own.
+    /// The first page of the mirror, and the first page of the image.
     pub fn first_pages(&self) -> io::Result<[Vec<u8>; 2]> {
         let [mut before, mut after] = [self.base.page_size, self.page_size].map(|bytes| vec![0; bytes as usize]);
         self.base.read(1, &mut before)?;

@@ -54,7 +54,7 @@ struct Subscriber {
 pub(super) struct Subscription {
     hub: &'static Hub,
     id: u64,
-    /// Its entries in the table of names.
+    /// The subscription's entries in the table of names.
     entries: Vec<(i32, Vec<u8>)>,
     creation_watch: i32,
 }

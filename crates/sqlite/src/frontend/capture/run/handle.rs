@@ -178,7 +178,7 @@ impl Capture {
         health
     }
 
-    /// Its window. `None` until the database exists.
+    /// The database's retention window. `None` until the database exists.
     #[must_use]
     pub fn retention(&self) -> Option<Retention> {
         Retention::load(&self.context)
@@ -415,11 +415,11 @@ impl Capture {
         }
     }
 
-    /// Has the replicator send up to this commit without delay. With enough `patience`, this thread may do so.
-    fn request(&self, mirror: &Mirror, lsn: u64, patience: Duration) {
+    /// Has the replicator send up to this commit without delay. With a long enough `timeout`, this thread may do so.
+    fn request(&self, mirror: &Mirror, lsn: u64, timeout: Duration) {
         let requested_before = self.requested_lsn.fetch_max(lsn, Ordering::Relaxed);
         if requested_before < lsn {
-            drop(mirror.replication.begin_synced(patience));
+            drop(mirror.replication.begin_synced(timeout));
         }
     }
 

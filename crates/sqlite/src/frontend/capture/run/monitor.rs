@@ -33,7 +33,7 @@ const LARGE_WAL_TICK: Duration = Duration::from_millis(900);
 pub(crate) struct Monitor {
     started: Instant,
     usage: Usage,
-    /// It warns for all databases that share the usage.
+    /// This monitor warns for all databases that share the usage.
     is_reporter: bool,
     use_checked_at: Option<Instant>,
     /// Why the database seems to be the wrong one.
@@ -162,7 +162,7 @@ impl Monitor {
     fn find_silence(&mut self, mirror: &Mirror, seen: &Observation) -> Option<Condition> {
         self.waiting = match self.waiting {
             _ if seen.pending_commits == 0 => None,
-            // Its files have their own verdict.
+            // The commits wait for files, which have their own verdict.
             _ if mirror.engine.is_held_back() => None,
             Some((_, position)) if position == seen.acknowledged => self.waiting,
             _ => Some((Instant::now(), seen.acknowledged)),

@@ -60,7 +60,10 @@ pub(crate) fn record(
 pub(crate) fn resume(context: &Context) {
     let state = State::load(context).unwrap_or_default();
     let is_same_file = state.source.is_some() && state.source == Identity::at(&context.source.database);
-    if let Some(setup) = context.setup.as_ref().filter(|_| is_same_file && !state.replaces.is_empty()) {
+    if let Some(setup) = context.setup.as_ref()
+        && is_same_file
+        && !state.replaces.is_empty()
+    {
         let predecessor = Predecessor { meta: None, checksums: state.replaces, has_moved: false };
         crate::sys::guard::lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);
     }

@@ -42,7 +42,7 @@ const WAL_DELETED: &str = ", while it was still needed. SQLite itself does that 
 
 /// Why the worker's thread has ended.
 pub(crate) enum Exit {
-    /// It continues on another thread.
+    /// The worker continues on another thread.
     Asleep(Box<Worker>),
     Ended(Result<()>),
 }

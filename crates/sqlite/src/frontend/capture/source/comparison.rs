@@ -17,7 +17,7 @@ use std::io;
 use std::time::Duration;
 
 const BLOCK_BYTES: u32 = 1 << 20;
-/// It takes this many rounds without progress, over this much time, before a comparison makes writers wait.
+/// A comparison makes writers wait after this many rounds without progress, over this much time.
 const UNLOCKED_ROUNDS: u32 = 2;
 const UNLOCKED_TIME: Duration = Duration::from_millis(500);
 /// A writer that keeps the exclusive lock, or takes none, is not held back. The caller tries again later.
@@ -137,7 +137,7 @@ impl Comparison<'_> {
         let mut reader = self.source.poll(Depth::Thorough)?;
         let mut changes = reader.state.cut();
         if reader.kept_dot_lock.is_some() {
-            // Its holder commits without raising the change counter.
+            // The lock's holder commits without raising the change counter.
             changes.has_miss = true;
         }
         if !has_kept_dot_lock {
@@ -272,13 +272,18 @@ impl Comparison<'_> {
             wanted.extend(view.journaled());
             // A journal names a thousand free pages, which would make each round longer than a transaction. They hold
             // no data, and are left to the next comparison.
-            if let Some((trunk, leaves)) = view.first_free_pages()?.filter(|_| !is_in_wal_mode(&view.header)) {
+            if let Some((trunk, leaves)) = view.first_free_pages()?
+                && !is_in_wal_mode(&view.header)
+            {
                 self.unread.pages = wanted.extract_if(.., |page| leaves.contains(page)).collect();
                 wanted.insert(trunk);
             }
         }
         // The first page vouches for the size, and the last group may have lost its end.
-        wanted.extend([1].into_iter().chain((group > 1).then_some(view.pages)));
+        wanted.insert(1);
+        if group > 1 {
+            wanted.insert(view.pages);
+        }
         let firsts = BTreeSet::from_iter(wanted.range(..=view.pages).map(|number| number - (number - 1) % group));
         let mut block = vec![0; (group * view.page_size) as usize];
         for &first in &firsts {

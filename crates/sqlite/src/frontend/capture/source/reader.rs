@@ -76,7 +76,7 @@ pub(crate) struct Reader {
     orphans: Vec<Orphan>,
     /// The change counter that the deleted journals have led to.
     pub(super) counter: u32,
-    /// Its value when a state was last logged.
+    /// The change counter's value when a state was last logged.
     pub(super) logged_counter: Option<u32>,
     /// A whole round of a comparison has found `counter` since it was last set.
     pub(super) is_counter_checked: bool,

@@ -155,13 +155,13 @@ impl State {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StrayWriter {
     None,
-    /// It has the file open, and nothing else is known yet.
+    /// The writer has the file open, and nothing else is known yet.
     Unexamined,
-    /// It has opened the file only for writing, which SQLite never does.
+    /// The writer has opened the file only for writing, which SQLite never does.
     Copying,
-    /// It has the file open, as SQLite would.
+    /// The writer has the file open, as SQLite would.
     Connected,
-    /// It has closed the file, or SQLite has used the file since.
+    /// The writer has closed the file, or SQLite has used the file since.
     Done,
 }
 

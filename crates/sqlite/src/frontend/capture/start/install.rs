@@ -66,7 +66,7 @@ pub(in crate::frontend::capture) struct Replacement {
     pub keep: Option<Reason>,
     /// The source's modification time when it was examined.
     pub modified_ns: Option<u64>,
-    /// It had no `-wal` then. A file that cannot be read keeps its own.
+    /// The source had no `-wal` then. A file that cannot be read keeps its own.
     pub is_checkpointed: bool,
 }
 
@@ -88,7 +88,10 @@ impl FreshCopy {
     fn at(path: &Path) -> Option<Self> {
         let file = path.metadata().ok()?;
         // With times in whole seconds, the wait could take longer than a comparison.
-        Version::at(path).ok()?.filter(|_| file.ctime_nsec() != 0)?.await_next_tick();
+        if file.ctime_nsec() == 0 {
+            return None;
+        }
+        Version::at(path).ok()??.await_next_tick();
         Some(Self { identity: Identity::of(&file), modified: file.modified().ok()? })
     }
 
@@ -189,7 +192,7 @@ fn earlier_record(context: &Context, meta: &Meta) -> Result<Option<Record>> {
 /// Returns whether the file had a rollback journal.
 fn restore_journal_mode(context: &Context, earlier: Option<&Record>, copy: &fs::File) -> io::Result<bool> {
     // Without a setup, the file goes to the extension, which needs WAL mode.
-    let earlier = earlier.filter(|_| context.setup.is_some()).map(|earlier| earlier.file);
+    let earlier = if context.setup.is_some() { earlier.map(|earlier| earlier.file) } else { None };
     earlier.map(|earlier| earlier.handling).unwrap_or_default().report_switch(context);
     let is_rollback = earlier.is_some_and(|earlier| earlier.is_rollback);
     if is_rollback {

@@ -45,11 +45,11 @@ const CLAIMS_MIN: u32 = 3;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Started {
-    /// It wrote the file, up to this commit.
+    /// The start wrote the file, up to this commit.
     Restored(u64),
-    /// It kept the file, which has this commit.
+    /// The start kept the file, which has this commit.
     Continued(u64),
-    /// It kept the file, of which the stream has nothing yet.
+    /// The start kept the file, of which the stream has nothing yet.
     Uploading,
     /// There is no database, here or in the stream.
     Empty,
@@ -139,7 +139,7 @@ struct Start<'a> {
     damage: Option<CaptureError>,
     has_repaired: bool,
     retired: Option<Retired>,
-    /// That of the retired mirror, which a new stream inherits.
+    /// The window of the retired mirror, which a new stream inherits.
     retention: Option<super::Retention>,
     /// The mirror was just built, and so has just been verified.
     is_mirror_new: bool,

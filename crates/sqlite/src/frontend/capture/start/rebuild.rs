@@ -210,7 +210,7 @@ pub(in crate::frontend::capture) fn retire(context: &Context, is_orphaned: bool)
 
 impl Retired {
     pub fn delete_if_sent(self, context: &Context) {
-        let checksum = self.last.filter(|_| self.is_in_stream).map(|last| last.checksum);
+        let checksum = if self.is_in_stream { self.last.map(|last| last.checksum) } else { None };
         self.settle(context, checksum);
     }
 

@@ -91,7 +91,10 @@ fn replace(context: &Context, meta: &Meta, found: &Examination, keep: Option<Rea
     }
     // An operator or the application may have restored a backup of the whole directory on purpose.
     let commit = found.difference.as_ref().and_then(|difference| found.past.commit_with(difference.checksum));
-    if let Some(commit @ 1..) = commit.filter(|_| keep.is_none() && found.facts.origin == Origin::Copied) {
+    if let Some(commit @ 1..) = commit
+        && keep.is_none()
+        && found.facts.origin == Origin::Copied
+    {
         let rollback = advice::rollback(&meta.binding.url, commit);
         context.notice(format!(
             "it is a copy of commit {commit}, and is replaced with the stream's newer database. To return to that \

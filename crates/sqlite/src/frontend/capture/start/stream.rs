@@ -47,7 +47,7 @@ pub fn holds_database(url: &str, options: &Options) -> std::result::Result<bool,
 pub(in crate::frontend::capture) struct Found {
     /// `None` if it is missing or empty.
     pub written: Option<BoundStream>,
-    /// It does not continue the mirror: with `History` because its server was restored, and otherwise `Recreated`.
+    /// The stream does not continue the mirror: `History` if its server was restored, and otherwise `Recreated`.
     pub mismatch: Option<StopCode>,
 }
 

@@ -63,7 +63,9 @@ impl Unsent {
         if open.database.engine.binding().lineage != self.lineage {
             return;
         }
-        if let Some(replication) = open.replication.as_ref().filter(|_| self.was_sender) {
+        if let Some(replication) = open.replication.as_ref()
+            && self.was_sender
+        {
             replication.activate();
         }
         if let Some((relay, (api, vfs))) = open.database.relay.get().zip(self.sqlite) {
@@ -74,7 +76,7 @@ impl Unsent {
 }
 
 impl OpenDatabase {
-    /// Its replication, if this process sends its commits.
+    /// The database's replication, if this process sends its commits.
     fn sender(&self) -> Option<&Replication> {
         self.replication.as_deref().filter(|replication| replication.is_active() && !self.database.engine.is_standby())
     }
@@ -88,7 +90,7 @@ impl OpenDatabase {
         let pending_commits = progress.last_lsn - progress.acknowledged_lsn;
         let commits = match self.sender() {
             Some(replication) => Work::of_commits(pending_commits, &replication.snapshot()),
-            // They are another process's to send, or come from the stream. Outbox rows wait for them.
+            // The commits are another process's to send, or come from the stream. Outbox rows wait for them.
             None if pending_commits > 0 => return Work::Done,
             None => Work::Done,
         };
@@ -272,7 +274,10 @@ impl Registry {
         let mut state = lock(&slot.state);
         // The application may have opened it meanwhile.
         let unsent = lock(&self.maps).closed().unsent.get(path.as_os_str()).cloned();
-        let Some(unsent) = unsent.filter(|_| state.open.is_none()) else { return };
+        let Some(unsent) = unsent else { return };
+        if state.open.is_some() {
+            return;
+        }
         // The path may lead elsewhere now, through a new symbolic link.
         let is_same_path = self.key(path).1 == path.as_os_str();
         let attached =

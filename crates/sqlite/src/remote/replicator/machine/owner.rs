@@ -280,7 +280,7 @@ impl Machine {
             return;
         }
         if matches!(self.state, State::Unclaimed) {
-            // It may be the claim of an earlier process of this database. The check that precedes a claim determines
+            // The rival may be the claim of an earlier process of this database. The check that precedes a claim determines
             // that.
             return self.claim_again(0, false);
         }

@@ -102,7 +102,7 @@ pub enum Reply {
         answer: Answer<Written>,
         /// Bytes that were sent.
         body_bytes: u64,
-        /// Their digest.
+        /// The digest of the body.
         digest: Digest,
         /// Milliseconds from the first byte to the response.
         took_ms: u64,

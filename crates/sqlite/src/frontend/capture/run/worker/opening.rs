@@ -120,7 +120,7 @@ impl Worker {
         let version = Version::at(&self.context.source.database)?;
         let has_changed = std::mem::replace(&mut self.last_version, version) != version;
         match view.defect {
-            // It is being overwritten, and is found again once it is a database.
+            // The file is being overwritten, and is found again once it is a database.
             Some(_) if has_changed && !is_locked && self.context.root().is_some() => source.note_emptied(),
             Some(why) if !has_changed && !is_locked => return Err(self.context.not_a_database(why)),
             None if view.pages > 0 || self.context.is_blank.load(Ordering::SeqCst) => {}

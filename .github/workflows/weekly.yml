@@ -20,8 +20,9 @@ jobs:
       matrix:
         # `apt` and `conda` name the packages that `--install` does not cover.
         include:
-          # CI runs the demo on its own build, and so never uses the profile `demo`.
+          # CI runs these two on its own build, and so never uses the profile `unoptimized`.
           - command: demo --install
+          - command: test --install
           - command: stress sweep --install
           - command: stress model
           - command: stress failover --install

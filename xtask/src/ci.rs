@@ -1,5 +1,5 @@
-//! `cargo xtask test`, which changes no source file. Its first tier is the unit tests, with a short simulation, and the
-//! main process tests. With `--all`, as in CI, it also runs the second: all other tests, lints and packages.
+//! `cargo xtask test`, which changes no source file. Its first tier is the main process tests and a short simulation.
+//! With `--all`, as in CI, it also runs the second: all other tests, lints and packages.
 //!
 //! Both tiers are one schedule, so that the second uses the cores that are idle while the first one's tests wait.
 
@@ -7,7 +7,7 @@ use crate::demo::Demo;
 use crate::process::{self, run};
 use crate::schedule::Concurrency::{Background, Exclusive, Shared};
 use crate::schedule::{self, State, Step};
-use crate::{console, dist, interop, packages, sqlite, tools, workspace};
+use crate::{console, dist, first_tier, interop, packages, sqlite, tools, workspace};
 use anyhow::{Context as _, Result, anyhow, ensure};
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
@@ -20,8 +20,9 @@ pub const ERROR_PREFIX: &str = "xtask: ";
 /// Lines of a step's error that the final report repeats.
 const ERROR_LINES_MAX: usize = 40;
 
-/// The steps that run without `--all`, one after the other.
-const FIRST_TIER: [&str; 2] = ["build", "tests"];
+/// The default step, which reuses the demo's build. `--all` runs the same tests in the step `tests` instead, so that it
+/// too needs only one build.
+const FIRST_TIER: Step = Step { name: "first-tier", concurrency: Exclusive, needs: &[], run: first_tier::test };
 
 /// Defaults for the steps' builds. In a single build, incremental state, debug information and splitting crates into
 /// units only cost time and space.
@@ -89,7 +90,7 @@ pub fn step(name: &str) -> Result<()> {
 }
 
 fn find(name: &str) -> Result<&'static Step> {
-    STEPS.iter().find(|step| step.name == name).ok_or_else(|| unknown_step(name))
+    STEPS.iter().chain([&FIRST_TIER]).find(|step| step.name == name).ok_or_else(|| unknown_step(name))
 }
 
 fn unknown_step(name: &str) -> anyhow::Error {
@@ -111,7 +112,7 @@ fn select(arguments: &[&str]) -> Result<Vec<&'static Step>> {
         if arguments.contains(&"--all") {
             return Ok(STEPS.iter().collect());
         }
-        wanted.extend(FIRST_TIER);
+        return Ok(vec![&FIRST_TIER]);
     }
     // A step needs only earlier ones, so one pass backwards finds indirect needs too.
     for step in STEPS.iter().rev() {
@@ -158,9 +159,6 @@ fn run_in_child(xtask: &Path, step: &Step, gate_started: Instant) -> Result<()> 
     let verdict = if status.success() { "passed" } else { "FAILED" };
     let (seconds, total_seconds) = (started.elapsed().as_secs(), gate_started.elapsed().as_secs());
     println!("== {name} {verdict} in {seconds} s, {total_seconds} s after the start");
-    if FIRST_TIER.last() == Some(&name) {
-        println!("== the first tier {verdict} in {total_seconds} s");
-    }
     ensure!(status.success(), "{}", if error.is_empty() { status.to_string() } else { error });
     Ok(())
 }
@@ -215,7 +213,7 @@ mod tests {
 
     #[test]
     fn first_tier_is_the_default_and_all_adds_every_other_step() {
-        assert_eq!(selected(&["--install"]), FIRST_TIER);
+        assert_eq!(selected(&["--install"]), [FIRST_TIER.name]);
         assert_eq!(selected(&["--install", "--all"]).len(), STEPS.len());
         assert_eq!(selected(&["--all", "format"]), ["format"]);
     }

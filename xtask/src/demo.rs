@@ -2,7 +2,7 @@
 
 use crate::dist::compile::target_directory;
 use crate::process::{self, command};
-use crate::tools;
+use crate::{first_tier, tools};
 use anyhow::{Context as _, Result, bail, ensure};
 use std::path::{Path, PathBuf};
 
@@ -29,10 +29,7 @@ impl Demo {
             return Ok(target_directory().join("debug"));
         }
         println!("demo: building highwater without optimization; the first build takes several minutes");
-        let build = ["build", "--locked", "--profile=demo", "--package=highwater", "--bin=highwater"];
-        let status = process::cargo().args(build).status().context("cargo could not be started")?;
-        ensure!(status.success(), "the build ended with {status}");
-        Ok(target_directory().join("demo"))
+        first_tier::build_product()
     }
 
     fn run_on(self, built: &Path) -> Result<()> {

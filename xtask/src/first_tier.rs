@@ -1,46 +1,55 @@
-//! Chooses the tests that `cargo xtask test` runs without `--all`. The second tier runs whatever is not chosen here.
+//! The one build of `cargo xtask demo` and `cargo xtask test`, and the tests that the latter runs on it.
+//!
+//! The build is not optimized. The second tier would be too slow on it, so `--all` runs both tiers in the profile `dev`.
 
-use anyhow::{Result, ensure};
+use crate::dist::compile::target_directory;
+use crate::process;
+use crate::workspace;
+use anyhow::{Context as _, Result, ensure};
+use std::path::PathBuf;
+use std::process::Command;
 
-/// The unit tests: those in the source of each library and executable.
-pub const UNIT_TESTS: [&str; 3] = ["--lib", "--bin=highwater", "--bin=xtask"];
+/// The test program with the first tier's process tests.
+pub(crate) const PROGRAM: &str = "first_tier";
 
-/// The process tests, and the programs that hold the tests of the state machines and of the WAL.
-pub const TEST_PROGRAMS: [&str; 7] =
-    ["--test=e2e", "--test=consensus", "--test=control", "--test=log", "--test=pds", "--test=repo", "--test=stream"];
+const PROFILE: &str = "unoptimized";
 
-/// The full names of the chosen process tests.
-pub fn process_tests() -> Vec<&'static str> {
-    let lines = include_str!("../first-tier.txt").lines().map(str::trim);
-    lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect()
+/// Both commands select the same packages, because any other selection resolves other features and compiles again.
+const SELECTION: [&str; 4] =
+    ["--locked", "--package=highwater", "--package=highwater-protect", "--features=highwater/system-tools"];
+
+fn cargo(subcommand: &str) -> Command {
+    let mut cargo = process::cargo();
+    cargo.args([subcommand, "--profile", PROFILE]).args(SELECTION);
+    // The bundled SQLite lets the demo build on a machine without SQLite's headers.
+    cargo.env_remove(process::SYSTEM_SQLITE);
+    cargo
 }
 
-/// The arguments with which a harness runs exactly these tests.
-pub fn only<'a>(tests: &[&'a str]) -> Vec<&'a str> {
-    [&["--exact"], tests].concat()
+/// Builds the executable and the extension, and returns the executable's directory.
+pub(crate) fn build_product() -> Result<PathBuf> {
+    // There are no examples. The flag turns on the features that the tests' dependencies need, without compiling those.
+    let targets = ["--bin=highwater", "--examples"];
+    let status = cargo("build").args(targets).status().context("cargo could not be started")?;
+    ensure!(status.success(), "the build ended with {status}");
+    Ok(target_directory().join(PROFILE))
 }
 
-/// The arguments with which a harness runs all other tests.
-pub fn except<'a>(tests: &[&'a str]) -> Vec<&'a str> {
-    let skipped = tests.iter().flat_map(|test| ["--skip", test]);
-    std::iter::once("--exact").chain(skipped).collect()
+/// Builds what is missing. Then runs the process tests, and the unit tests of `protect`, which include its simulation.
+pub(crate) fn test() -> Result<()> {
+    workspace::build_and_test(cargo("test").args(["--no-run", "--lib", "--test", PROGRAM]))
 }
 
-/// Compares names with the output of a harness's `--list`, because the harness ignores a name that matches nothing.
-pub fn ensure_listed(tests: &[&str], listing: &str) -> Result<()> {
-    let listed = Vec::from_iter(listing.lines().filter_map(|line| line.strip_suffix(": test")));
-    let unknown = Vec::from_iter(tests.iter().filter(|test| !listed.contains(test)));
-    ensure!(unknown.is_empty(), "xtask/first-tier.txt names tests that do not exist: {unknown:?}");
-    Ok(())
+/// The arguments with which a harness skips the tests in `listing`, the output of another harness's `--list`.
+pub(crate) fn except(listing: &str) -> Vec<&str> {
+    let tests = listing.lines().filter_map(|line| line.strip_suffix(": test"));
+    std::iter::once("--exact").chain(tests.flat_map(|test| ["--skip", test])).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::process::checked;
-    use std::process::Command;
-
-    const TEST: &str = "first_tier::tests::name_must_match_a_whole_test";
+    use crate::process::{checked, files_below, root};
 
     fn listing(filters: &[&str]) -> String {
         let harness = std::env::current_exe().expect("this harness");
@@ -48,17 +57,32 @@ mod tests {
     }
 
     #[test]
-    fn name_must_match_a_whole_test() {
-        assert!(ensure_listed(&[TEST], &listing(&[])).is_ok());
-        assert!(ensure_listed(&[TEST, "first_tier::tests"], &listing(&[])).is_err());
+    fn each_test_is_in_exactly_one_tier() {
+        const TEST: &str = "first_tier::tests::each_test_is_in_exactly_one_tier";
+        // A name that is only the start of other names skips nothing.
+        let first = listing(&[TEST]) + "first_tier::tests: test\n";
+        let second = listing(&except(&first));
+        assert!(!second.contains(TEST));
+        assert_eq!(second.lines().count() + 1, listing(&[]).lines().count());
     }
 
     #[test]
-    fn each_test_is_in_exactly_one_tier() {
-        let chosen = [TEST, "first_tier::tests"];
-        assert_eq!(listing(&only(&chosen)).trim(), format!("{TEST}: test"));
-        let second = listing(&except(&chosen));
-        assert!(!second.contains(TEST));
-        assert_eq!(second.lines().count() + 1, listing(&[]).lines().count());
+    fn every_marked_test_is_in_the_program() {
+        let directory = root().join("crates/cli/tests/e2e");
+        let program = std::fs::read_to_string(directory.join("first_tier.rs")).expect("readable");
+        let mut marks = 0;
+        for file in files_below(&directory).expect("readable") {
+            let source = std::fs::read_to_string(&file).expect("readable");
+            let path = file.strip_prefix(&directory).expect("below it").with_extension("");
+            let module = path.iter().next().expect("a name").display();
+            for (before, line) in source.lines().zip(source.lines().skip(1)) {
+                if line.trim().starts_with("#[first_tier(") {
+                    assert_eq!(before.trim(), "#[test]", "in {}, put {line} below #[test]", file.display());
+                    assert!(program.contains(&format!("mod {module};")), "add `mod {module};` to first_tier.rs");
+                    marks += 1;
+                }
+            }
+        }
+        assert!(marks > 100, "only {marks} tests are marked");
     }
 }

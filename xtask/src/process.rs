@@ -27,6 +27,9 @@ pub fn files_below(directory: &Path) -> Result<Vec<PathBuf>> {
 /// `PROPTEST_CASES`.
 const RANDOM_SEED: &str = "PROPTEST_RNG_SEED";
 
+/// Makes tests and benchmarks use the system's SQLite, or the one on the library path, instead of a bundled one.
+pub(crate) const SYSTEM_SQLITE: &str = "LIBSQLITE3_SYS_USE_PKG_CONFIG";
+
 /// A command in the work tree's root, with seeded property tests.
 pub fn command(program: &str) -> Command {
     let mut command = Command::new(program);
@@ -40,8 +43,7 @@ pub fn command(program: &str) -> Command {
     if let Some(node) = installed_node() {
         command.env("PATH", format!("{}:{}", node.display(), std::env::var("PATH").unwrap_or_default()));
     }
-    // Tests and benchmarks then use the system's SQLite, or the one on the library path, instead of a bundled one.
-    command.env("LIBSQLITE3_SYS_USE_PKG_CONFIG", "1");
+    command.env(SYSTEM_SQLITE, "1");
     if std::env::var_os(RANDOM_SEED).is_none() {
         command.env(RANDOM_SEED, "1");
     }

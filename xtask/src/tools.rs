@@ -62,8 +62,11 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
 ];
 
 fn needed(by: &[&str], steps: &[&str]) -> bool {
-    // `tests-rest` needs the same tools as `tests`.
-    steps.iter().any(|step| by.contains(&step.trim_end_matches("-rest")))
+    steps.iter().any(|step| match *step {
+        "first-tier" | "tests-rest" => by.contains(&"tests"),
+        "build-rest" => by.contains(&"build"),
+        step => by.contains(&step),
+    })
 }
 
 /// The probes that fail, each with what provides its tool.

@@ -26,7 +26,7 @@ const END_TO_END_SPARE_THREADS: usize = 2;
 const SIMULATOR: &str = "sim";
 
 /// Test binaries that start many servers. Those of the storage crates always use the disk.
-const IN_MEMORY: [&str; 3] = [END_TO_END, "http", "xrpc"];
+const IN_MEMORY: [&str; 4] = [END_TO_END, first_tier::PROGRAM, "http", "xrpc"];
 
 /// The fuzz targets are behind a feature because they have no `main`. Only clippy checks them.
 const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
@@ -36,6 +36,20 @@ const WORKSPACE: [&str; 3] = ["--locked", "--workspace", "--features=highwater/s
 
 /// The cluster simulator is slow to compile. It turns on no feature of its own, so leaving it out changes no other crate.
 const WITHOUT_SIMULATOR: &str = "--exclude=highwater-sim";
+
+/// The unit tests: those in the source of each library and executable.
+const UNIT_TESTS: [&str; 3] = ["--lib", "--bin=highwater", "--bin=xtask"];
+
+/// The first tier's process tests, and the programs that hold the tests of the state machines and of the WAL.
+const TEST_PROGRAMS: [&str; 7] = [
+    "--test=first_tier",
+    "--test=consensus",
+    "--test=control",
+    "--test=log",
+    "--test=pds",
+    "--test=repo",
+    "--test=stream",
+];
 
 const ALL_TARGETS: [&str; 4] = ["--lib", "--bins", "--tests", "--examples"];
 
@@ -63,6 +77,10 @@ impl TestBinary {
         })
     }
 
+    fn is_end_to_end(&self) -> bool {
+        self.name == END_TO_END || self.name == first_tier::PROGRAM
+    }
+
     fn run(&self, filters: &[&str]) -> Result<()> {
         let name = format!("{} in {}", self.name, self.package.display());
         println!("-- started {name}");
@@ -71,7 +89,7 @@ impl TestBinary {
         // Prints each test's time. That option is unstable, and the harness accepts it if the variable has any value.
         // The value 1 would also affect the tests that start cargo.
         harness.args(["-Zunstable-options", "--report-time"]).env("RUSTC_BOOTSTRAP", "harness_only");
-        if self.name == END_TO_END && std::env::var_os("RUST_TEST_THREADS").is_none() {
+        if self.is_end_to_end() && std::env::var_os("RUST_TEST_THREADS").is_none() {
             harness.arg(format!(
                 "--test-threads={}",
                 std::thread::available_parallelism()?.get() + END_TO_END_SPARE_THREADS
@@ -108,11 +126,11 @@ fn slowest(output: &str) -> Vec<(u64, &str)> {
     tests
 }
 
-/// Builds the executable, the extension and the first tier's tests.
+/// Builds the executable, the extension, the unit tests and [`TEST_PROGRAMS`].
 pub fn build() -> Result<()> {
-    let selection = [&WORKSPACE[..], &[WITHOUT_SIMULATOR], &first_tier::TEST_PROGRAMS].concat();
+    let selection = [&WORKSPACE[..], &[WITHOUT_SIMULATOR], &TEST_PROGRAMS].concat();
     // Only `cargo test` can select the unit tests without every other test program.
-    let tests = messages(cargo().args(["test", "--no-run"]).args(&selection).args(first_tier::UNIT_TESTS))?;
+    let tests = messages(cargo().args(["test", "--no-run"]).args(&selection).args(UNIT_TESTS))?;
     // That leaves the extension in `deps`. This puts it beside the executable.
     compile(&selection, &["--lib", "--bin=highwater"])?;
     store_messages(TEST_MESSAGES, &tests)
@@ -158,27 +176,29 @@ pub fn doctests() -> Result<()> {
     Ok(())
 }
 
-/// Runs the first tier's tests, from the last [`build`].
+/// Runs the tests of the last [`build`], which include the first tier.
 ///
 /// It does not call cargo, which another step may have locked.
 pub fn test() -> Result<()> {
-    let messages = last_messages(TEST_MESSAGES)?;
-    let chosen = first_tier::process_tests();
-    run_tests(test_binaries(&messages), &first_tier::only(&chosen))?;
-    let listing = checked(test_command_in(&messages, END_TO_END)?.arg("--list"))?;
-    first_tier::ensure_listed(&chosen, &listing)
+    run_tests(test_binaries(&last_messages(TEST_MESSAGES)?), &[])
+}
+
+/// Runs a cargo command, and then the test binaries that it has built.
+pub(crate) fn build_and_test(cargo: &mut Command) -> Result<()> {
+    run_tests(test_binaries(&messages(cargo)?), &[])
 }
 
 /// Runs every test of the last [`build_rest`] that neither [`test()`] nor [`simulate`] runs.
 pub fn test_rest() -> Result<()> {
-    let first = test_binaries(&last_messages(TEST_MESSAGES)?);
+    let first = last_messages(TEST_MESSAGES)?;
+    let listing = checked(test_command_in(&first, first_tier::PROGRAM)?.arg("--list"))?;
     let all = test_binaries(&last_messages(ALL_MESSAGES)?);
-    run_tests(remaining(all, &first), &first_tier::except(&first_tier::process_tests()))
+    run_tests(remaining(all, &test_binaries(&first)), &first_tier::except(&listing))
 }
 
 fn remaining(mut all: Vec<TestBinary>, first: &[TestBinary]) -> Vec<TestBinary> {
     let is_first = |binary: &TestBinary| first.iter().any(|other| other.executable == binary.executable);
-    all.retain(|binary| binary.name == END_TO_END || (binary.name != SIMULATOR && !is_first(binary)));
+    all.retain(|binary| binary.name != SIMULATOR && !is_first(binary));
     all
 }
 
@@ -265,11 +285,11 @@ fn diagnostics(messages: &[Value]) -> BTreeSet<&str> {
     messages.iter().filter_map(|message| message["message"]["rendered"].as_str()).collect()
 }
 
-/// Runs all test binaries, even after a failure. `filters` apply only to the end-to-end tests.
+/// Runs all test binaries, even after a failure. `filters` apply only to [`END_TO_END`].
 fn run_tests(mut binaries: Vec<TestBinary>, filters: &[&str]) -> Result<()> {
     ensure!(!binaries.is_empty(), "cargo reported no test binaries");
     // The slowest start first.
-    binaries.sort_by_key(|binary| (binary.name != END_TO_END, !binary.integration, binary.name.clone()));
+    binaries.sort_by_key(|binary| (!binary.is_end_to_end(), !binary.integration, binary.name.clone()));
     let failures = run_all(&binaries, filters);
     ensure!(failures.is_empty(), "tests failed:\n{}", failures.join("\n"));
     Ok(())
@@ -342,7 +362,7 @@ mod tests {
             integration: true,
         };
         let all = [END_TO_END, "log", "new", SIMULATOR].map(binary);
-        let second = remaining(all.into(), &[END_TO_END, "log"].map(binary));
+        let second = remaining(all.into(), &[first_tier::PROGRAM, "log"].map(binary));
         assert_eq!(Vec::from_iter(second.iter().map(|binary| &binary.name)), [END_TO_END, "new"]);
     }
 

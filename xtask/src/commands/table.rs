@@ -33,7 +33,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command {
         name: "test",
         arguments: "[--install] [--all] [STEP...]",
-        summary: "unit tests, a short simulation and the main process tests; --all runs every check, as CI does",
+        summary: "the main process tests and a short simulation; --all runs every check, as CI does",
         tools: &[],
         run: ci::test,
     },

@@ -138,7 +138,7 @@ mod tests {
         let mut count = 0;
         for (profile, settings) in manifest["profile"].as_table().expect("a table") {
             // Its overrides only undo those of `release`, as the next test checks.
-            if profile == "demo" {
+            if profile == "unoptimized" {
                 continue;
             }
             for (name, package) in settings.get("package").and_then(toml::Value::as_table).into_iter().flatten() {
@@ -150,11 +150,11 @@ mod tests {
     }
 
     #[test]
-    fn demo_profile_optimizes_no_package() {
+    fn unoptimized_profile_optimizes_no_package() {
         let manifest: toml::Table = include_str!("../../../Cargo.toml").parse().expect("TOML");
         let overrides = |profile: &str| manifest["profile"][profile]["package"].as_table().expect("a table");
-        assert!(overrides("demo").keys().eq(overrides("release").keys()));
-        for settings in overrides("demo").values().chain([&manifest["profile"]["demo"]]) {
+        assert!(overrides("unoptimized").keys().eq(overrides("release").keys()));
+        for settings in overrides("unoptimized").values().chain([&manifest["profile"]["unoptimized"]]) {
             assert_eq!(settings["opt-level"].as_integer(), Some(0));
         }
     }

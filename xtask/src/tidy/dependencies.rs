@@ -67,6 +67,7 @@ const LAYERS: [&str; 32] = [
     "highwater-server",
     "highwater-sim",
     "highwater-allocator",
+    "highwater-tiers",
     "highwater",
     "highwater-bench",
     "highwater-fuzz",

@@ -23,6 +23,7 @@ fn data_file(folder: &Path) -> PathBuf {
 /// After a restore, the stream has the backup's contents and a new incarnation ID. A database that wrote after the
 /// backup learns that the server lost its commits.
 #[test]
+#[first_tier(RestoresAreComplete)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restore_from_backup_notifies_clients_that_wrote_later() {
     let folder = disk_folder();
@@ -83,6 +84,7 @@ fn offline_backup_includes_wal_only_data() {
 }
 
 #[test]
+#[first_tier(RestoresAreComplete)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn corrupt_backup_is_detected_and_not_restored() {
     let folder = disk_folder();

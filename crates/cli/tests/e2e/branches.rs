@@ -83,6 +83,7 @@ fn branch_copies_nothing_and_outlives_its_source() {
 }
 
 #[test]
+#[first_tier(HistoryIsRestorable)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn branch_starts_at_a_commit_or_a_time() {
     let folder = folder();

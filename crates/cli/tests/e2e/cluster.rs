@@ -51,6 +51,7 @@ pub fn recover(data: &Path, flags: &[&str]) -> Server {
 }
 
 #[test]
+#[first_tier(KeysAreRestricted)]
 fn keys_and_quotas_hold_on_every_node() {
     let folder = folder();
     let mut lab = Lab::with(folder.path(), &["--nodes", "4", "--witnesses", "1"], &[]);
@@ -141,6 +142,7 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
 }
 
 #[test]
+#[first_tier(MinorityLossIsSafe)]
 fn wiped_or_copied_member_needs_operator_confirmation() {
     let folder = folder();
     let (lab, copy) = (Lab::start(folder.path()), folder.path().join("copy"));
@@ -186,6 +188,7 @@ pub fn corrupt(directory: &Path, needle: &[u8]) -> usize {
 }
 
 #[test]
+#[first_tier(MinorityLossIsSafe)]
 fn a_replica_with_a_corrupt_wal_or_data_file_is_rebuilt() {
     let folder = folder();
     let lab = Lab::start(folder.path());

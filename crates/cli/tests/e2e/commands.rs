@@ -47,6 +47,7 @@ fn read_starts_at_the_retained_offset_and_earlier_offsets_name_it() {
 }
 
 #[test]
+#[first_tier(AppendsAreStoredOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn stream_is_created_written_read_closed_and_deleted() {
     let folder = folder();
@@ -182,6 +183,7 @@ fn unbound_and_missing_files_have_distinct_errors() {
 }
 
 #[test]
+#[first_tier(CommitsArriveOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_database_is_bound_pushed_restored_and_verified() {
     let folder = folder();
@@ -211,6 +213,7 @@ fn a_database_is_bound_pushed_restored_and_verified() {
 
 /// Simulates silent disk corruption: the contents change, but the size and timestamps do not.
 #[test]
+#[first_tier(CommitsArriveOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn verify_finds_a_silently_changed_page() {
     let folder = folder();

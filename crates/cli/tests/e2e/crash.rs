@@ -126,6 +126,7 @@ fn reported_commits_survive_kills_with_synchronous_normal() {
 }
 
 #[test]
+#[first_tier(CommitsArriveOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn writer_and_server_kills_lose_and_duplicate_nothing() {
     killed("killed/both", "NORMAL", 8, true);
@@ -154,6 +155,7 @@ fn database_opens_immediately_after_sigint() {
 
 /// A commit that spans many requests is interrupted by both kills, and its parts are sent again from the start.
 #[test]
+#[first_tier(CommitsArriveOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn multi_request_commit_is_atomic_across_crashes() {
     let folder = disk_folder();

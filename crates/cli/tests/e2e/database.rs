@@ -13,6 +13,7 @@ fn restored(folder: &Path, url: &str) -> std::path::PathBuf {
 }
 
 #[test]
+#[first_tier(CommitsAreLocal)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commits_during_an_outage_are_sent_once_afterwards() {
     let folder = folder();

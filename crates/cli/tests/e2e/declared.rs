@@ -124,6 +124,7 @@ impl Site {
 const THREE: &[usize] = &[0, 1, 2];
 
 #[test]
+#[first_tier(MinorityLossIsSafe)]
 fn cluster_forms_replaces_volumes_and_grows() {
     let mut site = Site::new();
     site.start(2, &[2, 1, 0]);

@@ -86,6 +86,7 @@ fn diverged_group_without_streams_is_not_kept() {
 }
 
 #[test]
+#[first_tier(SendsAreDurable)]
 fn older_disk_under_a_spools_primary_loses_no_send() {
     let folder = disk_folder();
     let (lab, snapshot) = (Lab::with(folder.path(), &[], &["--groups", "1"]), folder.path().join("snapshot"));

@@ -188,6 +188,7 @@ fn anchor(heading: &str) -> String {
 }
 
 #[test]
+#[first_tier(StatusAndManualMatch)]
 fn every_relative_link_points_to_an_existing_file_and_heading() {
     let read = |path: &Path| fs::read_to_string(path).expect("the page is readable");
     let top = ["README.md", "ARCHITECTURE.md", "CHANGELOG.md", "CONTRIBUTING.md"].map(|page| root().join(page));

@@ -116,6 +116,7 @@ fn sigterm_ends_a_long_poll_immediately() {
 
 /// Follows the error messages from a loopback server to a publicly reachable one.
 #[test]
+#[first_tier(KeysAreRestricted)]
 fn exposed_server_starts_with_tls_and_requires_a_key() {
     let folder = folder();
     let trusted = folder.path().join("trusted.pem");

@@ -41,6 +41,7 @@ fn log(file: &Path) -> Vec<u8> {
 }
 
 #[test]
+#[first_tier(OneWriter)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn reading_a_copy_does_not_fence_the_writer() {
     let mut pair = pair("apps/reader");
@@ -53,6 +54,7 @@ fn reading_a_copy_does_not_fence_the_writer() {
 }
 
 #[test]
+#[first_tier(OneWriter)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn former_owner_is_fenced_and_keeps_its_files() {
     let mut pair = pair("apps/fenced");

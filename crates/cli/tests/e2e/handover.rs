@@ -82,6 +82,7 @@ pub fn application(file: &Path, body: &str) -> String {
 }
 
 #[test]
+#[first_tier(OneWriter)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn standby_follows_without_claiming_and_its_first_write_takes_over() {
     let (site, mut old) = Site::start();

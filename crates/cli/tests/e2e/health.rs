@@ -25,6 +25,7 @@ fn get_json(url: &str) -> Value {
 }
 
 #[test]
+#[first_tier(MinorityLossIsSafe)]
 fn a_single_node_deletes_nothing_by_a_clock_that_jumped_until_it_is_accepted() {
     let folder = folder();
     let mut server = Server::new(folder.path());

@@ -57,6 +57,7 @@ impl Drop for Background {
 }
 
 #[test]
+#[first_tier(HistoryIsRestorable)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn snapshots_are_default_and_history_follows_the_window() {
     let folder = folder();

@@ -76,6 +76,7 @@ fn live(python: &Path, module: &str, vfs: Vfs) {
 }
 
 #[test]
+#[first_tier(CommitsArriveOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn debians_python_through_the_named_vfs() {
     live(Path::new(PYTHON), "sqlite3", Vfs::Named);

@@ -114,6 +114,7 @@ impl Drop for Lab {
 }
 
 #[test]
+#[first_tier(MinorityLossIsSafe)]
 fn a_lab_keeps_acknowledged_writes_through_every_fault_and_resumes() {
     let folder = folder();
     let (lab, mut written) = (Lab::start(folder.path()), String::new());

@@ -1,6 +1,9 @@
 //! End-to-end tests with real processes on the real disk: the server, the tools, and programs that load the SQLite
 //! extension, including kills and network failures.
 
+#[macro_use(first_tier)]
+extern crate highwater_tiers;
+
 mod activation;
 mod cluster;
 mod cold;
@@ -20,6 +23,7 @@ mod offsite;
 mod operations;
 mod pds;
 mod problems;
+mod promise;
 mod reports;
 mod server;
 mod session;

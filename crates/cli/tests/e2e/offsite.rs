@@ -78,6 +78,7 @@ fn notes(server: &Server) -> String {
 }
 
 #[test]
+#[first_tier(RestoresAreComplete)]
 fn a_lost_server_is_restored_with_every_service() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
@@ -117,6 +118,7 @@ fn a_lost_server_is_restored_with_every_service() {
 
 /// A restore used to take the copy's points for the newest of the original.
 #[test]
+#[first_tier(RestoresAreComplete)]
 fn copy_with_a_new_address_uploads_nothing_and_a_moved_cluster_continues() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
@@ -320,6 +322,7 @@ fn an_emptied_bucket_is_filled_again_by_the_next_round() {
 
 /// The fixture has one group, and the key of [`Bucket::new`]. Its server was restarted between the two appends.
 #[test]
+#[first_tier(ReleasedDataOpens)]
 fn a_bucket_of_an_earlier_release_is_restored_whole_and_takes_new_points() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());

@@ -41,6 +41,7 @@ fn objects(archive: &Path, server: &Server) -> Vec<PathBuf> {
 }
 
 #[test]
+#[first_tier(StatusAndManualMatch)]
 fn every_kind_of_problem_has_an_alert_and_advice() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let [page, rules] = ["docs/operations/problems.md", "packaging/monitoring/alerts.yml"]
@@ -55,6 +56,7 @@ fn every_kind_of_problem_has_an_alert_and_advice() {
 }
 
 #[test]
+#[first_tier(StatusAndManualMatch)]
 fn status_metrics_and_log_show_one_list_for_all_accounts() {
     let folder = folder();
     let lab = Lab::start(folder.path());

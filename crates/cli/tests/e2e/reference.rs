@@ -45,6 +45,7 @@ fn index(command: &[&str], out: &mut String) {
 }
 
 #[test]
+#[first_tier(StatusAndManualMatch)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn cli_reference_lists_every_command_and_flag() {
     let written = fs::read_to_string(page()).expect("the page is there");
@@ -151,6 +152,7 @@ impl Check {
 }
 
 #[test]
+#[first_tier(StatusAndManualMatch)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn json_output_matches_the_reference_page() {
     let folder = folder();

@@ -73,6 +73,7 @@ impl Machine {
 }
 
 #[test]
+#[first_tier(OneWriter)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn no_process_can_write_a_replica() {
     let (site, mut writer) = Site::start();
@@ -119,6 +120,7 @@ fn another_process_follows_when_the_first_is_suspended_or_killed() {
 }
 
 #[test]
+#[first_tier(OneWriter)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_token_gives_a_current_read_or_an_error() {
     let (mut site, mut writer) = Site::start();

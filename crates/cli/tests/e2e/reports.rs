@@ -40,6 +40,7 @@ fn follow(url: &str, done: &AtomicBool) -> Vec<u8> {
 /// Guards against failures reported in Ursula, another stream server: long-polls ended before their timeout, and after
 /// a failover were sent to the former leader.
 #[test]
+#[first_tier(AppendsAreStoredOnce)]
 fn long_poll_gets_every_append_across_restarts() {
     let folder = folder();
     let mut server = Server::start(folder.path());

@@ -143,6 +143,7 @@ fn suspected_restore_warns_until_the_operator_resolves_it() {
 /// A plain writer is notified too. Its bytes after the copy's end are lost, and its next append fails if it sends the
 /// incarnation ID that it knows.
 #[test]
+#[first_tier(AppendsAreStoredOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn reader_at_a_lost_offset_is_notified_of_the_new_history() {
     let folder = disk_folder();

@@ -24,6 +24,7 @@ fn keys(server: &Server) -> impl Fn(&[&str]) -> String + use<> {
 }
 
 #[test]
+#[first_tier(HistoryIsRestorable)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rollback_is_a_commit_that_standbys_follow_and_that_can_be_undone() {
     let folder = folder();

@@ -49,6 +49,7 @@ fn follower_continues_after_an_outage_and_stops_at_another_history() {
 }
 
 #[test]
+#[first_tier(AppendsAreStoredOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn keyed_append_is_stored_once_after_an_unknown_outcome() {
     static LOSES_RESPONSE: AtomicBool = AtomicBool::new(false);
@@ -65,6 +66,7 @@ fn keyed_append_is_stored_once_after_an_unknown_outcome() {
 }
 
 #[test]
+#[first_tier(CommitsArriveOnce)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_sends_committed_jobs_and_is_restored_and_followed() {
     let folder = folder();

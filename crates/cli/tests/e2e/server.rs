@@ -9,6 +9,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 #[test]
+#[first_tier(AppendsAreStoredOnce)]
 fn repeated_kills_lose_and_duplicate_no_acknowledged_write() {
     const ROUNDS: u64 = 8;
     let folder = disk_folder();
@@ -44,6 +45,7 @@ fn repeated_kills_lose_and_duplicate_no_acknowledged_write() {
 }
 
 #[test]
+#[first_tier(AppendsAreStoredOnce)]
 fn sigterm_under_load_ends_cleanly_and_loses_nothing() {
     let folder = disk_folder();
     let mut server = Server::start(folder.path());
@@ -114,6 +116,7 @@ fn a_port_that_is_taken_is_named() {
 }
 
 #[test]
+#[first_tier(KeysAreRestricted)]
 fn open_mode_refuses_a_public_address() {
     let folder = disk_folder();
     let mut server = program(env!("CARGO_BIN_EXE_highwater"));

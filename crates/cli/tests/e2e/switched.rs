@@ -71,6 +71,7 @@ fn recreated_stream_stops_the_database_and_keeps_its_commits() {
 
 /// Restores the server's directory from an older copy, so that it holds less than it acknowledged.
 #[test]
+#[first_tier(OneWriter)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rolled_back_server_is_rejected_and_local_files_are_kept() {
     let folder = disk_folder();

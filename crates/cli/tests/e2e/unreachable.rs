@@ -34,6 +34,7 @@ fn pending(session: &mut Session, file: &Path) -> (u64, String) {
 }
 
 #[test]
+#[first_tier(CommitsAreLocal)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn opening_reading_and_committing_need_no_server() {
     let folder = folder();
@@ -58,6 +59,7 @@ fn opening_reading_and_committing_need_no_server() {
 
 /// The backlog limit is the only way in which the stream can block a commit, and it blocks only the next one.
 #[test]
+#[first_tier(CommitsAreLocal)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn full_backlog_rejects_writes_until_it_drains() {
     let folder = folder();

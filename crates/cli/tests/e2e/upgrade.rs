@@ -129,6 +129,7 @@ impl Fixture {
 }
 
 #[test]
+#[first_tier(ReleasedDataOpens)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn released_server_and_database_open_after_a_kill() {
     for release in releases() {
@@ -179,6 +180,7 @@ fn open_after_a_kill(release: &str) {
 }
 
 #[test]
+#[first_tier(ReleasedDataOpens)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn released_backups_verify_and_restore() {
     for release in releases() {

@@ -106,6 +106,7 @@ fn rows(last: u64) -> String {
 }
 
 #[test]
+#[first_tier(ConfirmedWritesSurvive)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn confirmed_writes_in_s3_survive_faults_an_outage_and_the_loss_of_the_machine() {
     let bucket = StrictBucket::start();
@@ -138,6 +139,7 @@ fn confirmed_writes_in_s3_survive_faults_an_outage_and_the_loss_of_the_machine()
 }
 
 #[test]
+#[first_tier(OneMachineConfirms)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn provider_without_conditional_writes_is_refused_before_the_program_starts() {
     let bucket = StrictBucket::start();
@@ -157,6 +159,7 @@ fn provider_without_conditional_writes_is_refused_before_the_program_starts() {
 }
 
 #[test]
+#[first_tier(OneMachineConfirms)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn paused_owner_confirms_nothing_after_a_takeover_and_its_cleanup() {
     let machine = Machine::with_directory();
@@ -176,6 +179,7 @@ fn paused_owner_confirms_nothing_after_a_takeover_and_its_cleanup() {
 }
 
 #[test]
+#[first_tier(ConfirmedWritesSurvive)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn db_commands_work_on_an_encrypted_bucket() {
     let mut machine = Machine::with_directory();
@@ -208,6 +212,7 @@ fn db_commands_work_on_an_encrypted_bucket() {
 }
 
 #[test]
+#[first_tier(StartsAreSafe)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn lost_object_is_named_and_no_program_starts_on_older_data() {
     let machine = Machine::with_directory();
@@ -241,6 +246,7 @@ fn small_writes_are_packed_in_the_background() {
 }
 
 #[test]
+#[first_tier(ConfirmedWritesSurvive)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn directory_of_databases_is_restored_from_a_bucket() {
     let machine = Machine::with_directory();
@@ -311,6 +317,7 @@ fn stop_after_a_move_does_not_wait_for_the_closed_stream_and_adopt_keeps_its_com
 }
 
 #[test]
+#[first_tier(ReleasedDataOpens)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_in_a_bucket_of_format_1_opens_whole() {
     let mut machine = Machine::with_directory();

@@ -10,6 +10,7 @@ use std::fs;
 use std::sync::atomic::Ordering::SeqCst;
 
 #[test]
+#[first_tier(OneMachineConfirms)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn start_with_another_name_or_none_leaves_the_deployment_running() {
     for (kind, name, stream) in

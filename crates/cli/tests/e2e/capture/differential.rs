@@ -147,6 +147,7 @@ fn compare(seed: u64, flag: &str) {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn results_and_files_are_equal_byte_for_byte() {
     (0..4 * super::stress::setting("HIGHWATER_SEEDS", 1)).for_each(|seed| compare(seed, ""));

@@ -39,6 +39,7 @@ pub fn confirm(gated: &Gated) {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn every_database_comes_back_and_other_files_are_named() {
     let site = Site::empty();
@@ -62,6 +63,7 @@ fn every_database_comes_back_and_other_files_are_named() {
 }
 
 #[test]
+#[first_tier(ResponsesWait)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn response_waits_for_a_database_that_its_request_created() {
     let site = Site::empty();
@@ -234,6 +236,7 @@ fn directory_starts_without_the_server_only_if_it_was_protected_here() {
 }
 
 #[test]
+#[first_tier(ConfirmedWritesSurvive)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn one_command_restores_a_directory_to_a_time() {
     let site = Site::empty();

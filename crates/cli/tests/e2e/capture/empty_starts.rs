@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering::SeqCst;
 const BIG: &str = "CREATE TABLE big AS SELECT randomblob(2000000)";
 
 #[test]
+#[first_tier(StartsAreSafe)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn must_exist_refuses_an_empty_start_and_writes_nothing() {
     for path in ["data/a.db", "data/"] {

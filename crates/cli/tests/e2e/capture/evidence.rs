@@ -83,6 +83,7 @@ fn commit_whose_sync_failed_does_not_hold_the_gate() {
 }
 
 #[test]
+#[first_tier(ResponsesWait)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn write_into_the_file_holds_the_gate_and_a_touch_does_not() {
     let site = Site::start();

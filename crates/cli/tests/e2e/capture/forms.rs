@@ -68,6 +68,7 @@ fn check_form(kind: Kind, name: &str, stream: &str) {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn signals_and_the_verdict_hold_in_every_form() {
     for (name, stream) in [("a.db", "URL"), ("", "URL/a.db")] {

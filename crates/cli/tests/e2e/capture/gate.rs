@@ -100,6 +100,7 @@ fn unix_sockets_are_held_on_both_sides() {
 }
 
 #[test]
+#[first_tier(ResponsesWait)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn http_responses_wait_for_their_commit() {
     let site = Site::start();
@@ -133,6 +134,7 @@ fn http_responses_wait_for_their_commit() {
 }
 
 #[test]
+#[first_tier(ResponsesWait)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn websocket_push_waits_while_client_messages_pass() {
     let site = Site::start();
@@ -370,6 +372,7 @@ fn slow_upload_outlasts_the_timeout() {
 }
 
 #[test]
+#[first_tier(OneMachineConfirms)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn fenced_instance_confirms_nothing() {
     let site = Site::start();
@@ -403,6 +406,7 @@ fn response_waits_for_a_second_database_that_is_created_late() {
 }
 
 #[test]
+#[first_tier(ResponsesWait)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn last_response_is_delivered_after_the_command_exits() {
     let site = Site::start();

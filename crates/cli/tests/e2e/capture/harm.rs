@@ -53,6 +53,7 @@ fn start(site: &Site, options: &[&str]) -> ProcessOutput {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn header_under_a_checksum_or_a_cipher_is_never_changed() {
     let mut site = Site::empty();
@@ -120,6 +121,7 @@ fn first_start_without_space_leaves_nothing_behind() {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restore_after_a_wipe_keeps_the_mode_and_owner() {
     let mut site = Site::empty();

@@ -21,6 +21,7 @@ pub fn create(place: &Place, name: &str, row: u32) {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn stored_files_keep_their_bytes_and_stop_nothing() {
     let place = Place::new(Kind::Folder);

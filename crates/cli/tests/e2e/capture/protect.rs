@@ -22,6 +22,7 @@ pub fn metric(port: u16, name: &str) -> f64 {
 }
 
 #[test]
+#[first_tier(OneMachineConfirms)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn fenced_instance_has_its_own_exit_status() {
     let site = Site::start();

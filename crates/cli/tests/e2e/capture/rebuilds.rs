@@ -23,6 +23,7 @@ fn large_site() -> Site {
 }
 
 #[test]
+#[first_tier(StartsAreSafe)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn bad_block_in_the_mirror_reaches_neither_the_file_nor_the_stream() {
     let mut site = large_site();

@@ -18,6 +18,7 @@ fn truncate_wal(connection: &Connection) {
 }
 
 #[test]
+#[first_tier(ConfirmedWritesSurvive)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn sidecar_joins_a_running_application_and_can_be_killed() {
     let site = Site::empty();
@@ -42,6 +43,7 @@ fn sidecar_joins_a_running_application_and_can_be_killed() {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn paused_capture_blocks_no_transaction() {
     let site = Site::start();
@@ -176,6 +178,7 @@ fn large_commits_are_streamed_and_get_a_snapshot() {
 }
 
 #[test]
+#[first_tier(ResponsesWait)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn nothing_is_logged_until_the_wal_is_synced() {
     let site = Site::start();

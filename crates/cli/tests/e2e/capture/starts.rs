@@ -11,6 +11,7 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 #[test]
+#[first_tier(ConfirmedWritesSurvive)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn each_commit_is_replicated_and_another_machine_restores_it() {
     let site = Site::start();
@@ -73,6 +74,7 @@ fn commands_take_the_captured_file() {
 }
 
 #[test]
+#[first_tier(StartsAreSafe)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn empty_stale_or_foreign_file_never_overwrites_the_stream() {
     let site = Site::start();
@@ -105,6 +107,7 @@ fn empty_stale_or_foreign_file_never_overwrites_the_stream() {
 
 /// The golden state names another boot and other inodes, as after a power loss or a copy of the volume.
 #[test]
+#[first_tier(StartsAreSafe)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn intact_file_is_kept_after_a_power_loss() {
     let site = Site::start();
@@ -265,6 +268,7 @@ fn file_that_lost_a_replicated_write_is_set_aside_although_it_looks_intact() {
 }
 
 #[test]
+#[first_tier(StartsAreSafe)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn damaged_file_is_set_aside_and_never_replicated() {
     let site = Site::start();

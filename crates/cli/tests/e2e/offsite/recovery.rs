@@ -41,6 +41,7 @@ fn has_problem(server: &Server, code: &str) -> bool {
 }
 
 #[test]
+#[first_tier(RestoresAreComplete)]
 fn a_rehearsal_with_the_settings_of_production_changes_nothing_outside() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());

@@ -270,6 +270,7 @@ fn dump_file(file: &Path) -> Vec<Vec<SqlValue>> {
 }
 
 #[test]
+#[first_tier(RestoresAreComplete)]
 fn a_restored_database_equals_its_original() {
     for seed in seeds() {
         let random = &mut SplitMix::new(seed);

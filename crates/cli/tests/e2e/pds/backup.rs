@@ -22,6 +22,7 @@ fn corrupt(path: &Path) {
 }
 
 #[test]
+#[first_tier(RelaysAreNotified)]
 fn every_restore_method_raises_sequence_numbers() {
     let folder = disk_folder();
     let [online, offline, separate] = ["online", "offline", "separate"].map(|name| folder.path().join(name));

@@ -78,6 +78,7 @@ fn kill_leader_during_upload(lab: &Lab, entries: [u64; 2], account: &Account) ->
 }
 
 #[test]
+#[first_tier(PdsWritesSurvive)]
 fn wiping_the_leader_under_load_loses_and_repeats_nothing() {
     let folder = folder();
     let lab = Lab::start(folder.path());

@@ -6,6 +6,7 @@ use serde_json::json;
 use std::fs;
 
 #[test]
+#[first_tier(PdsWritesSurvive)]
 fn online_backup_verifies_and_restores_with_a_marker() {
     let folder = folder();
     let mut server = Server::start(folder.path());

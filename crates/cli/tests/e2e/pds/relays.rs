@@ -101,6 +101,7 @@ fn start_with_relay(folder: &std::path::Path, relay: &Relay, on_boot: bool) -> S
 
 /// Startup requests a crawl from a relay that gave up, but not from one that is reading.
 #[test]
+#[first_tier(RelaysAreNotified)]
 fn startup_requests_a_crawl_only_if_needed() {
     let folder = folder();
     let relay = Relay::start();

@@ -114,6 +114,7 @@ fn check_restore_converges(again: bool) {
 }
 
 #[test]
+#[first_tier(RelaysAreNotified)]
 fn consumer_converges_at_newer_revisions_after_restore() {
     check_restore_converges(false);
 }

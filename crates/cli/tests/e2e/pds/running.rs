@@ -7,6 +7,7 @@ use highwater_consumer::follower::Output;
 
 /// Announcing every account at each startup would use up the relay's event limit.
 #[test]
+#[first_tier(RelaysAreNotified)]
 fn restart_without_changes_sends_no_frame() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -32,6 +33,7 @@ fn restart_without_changes_sends_no_frame() {
 
 /// A lock must not wait for two-hour tokens to expire.
 #[test]
+#[first_tier(LocksAndErasuresHold)]
 fn lock_is_immediate_and_lift_resynchronizes() {
     let folder = folder();
     let server = Server::start(folder.path());
@@ -61,6 +63,7 @@ fn lock_is_immediate_and_lift_resynchronizes() {
 }
 
 #[test]
+#[first_tier(PdsWritesSurvive)]
 fn kill_loses_no_acknowledged_or_published_write() {
     let folder = folder();
     let mut server = Server::start(folder.path());
@@ -89,6 +92,7 @@ fn kill_loses_no_acknowledged_or_published_write() {
 }
 
 #[test]
+#[first_tier(LocksAndErasuresHold)]
 fn erasure_needs_confirmation_and_is_permanent() {
     let folder = folder();
     let server = Server::start(folder.path());

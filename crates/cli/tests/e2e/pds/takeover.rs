@@ -95,6 +95,7 @@ fn install(reference: &Path, signer: u8) -> (PathBuf, String) {
 }
 
 #[test]
+#[first_tier(RelaysAreNotified)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn takeover_announces_only_a_commit_that_it_signs_again() {
     for (signer, seq) in [(1, 41), (2, 42)] {

@@ -5,6 +5,7 @@ use crate::fixture::{Server, folder, highwater, text, wait_for};
 use serde_json::json;
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_message_is_sent_deduplicated_failed_redriven_and_acked() {
     let folder = folder();
@@ -119,6 +120,7 @@ fn bad_requests_name_their_field_and_store_nothing() {
 }
 
 #[test]
+#[first_tier(KeysAreRestricted)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn scopes_prefixes_accounts_and_plans_restrict_a_key() {
     let folder = folder();

@@ -39,6 +39,7 @@ fn commands_send_lines_page_through_them_and_report_errors() {
 }
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_worker_extends_acks_nacks_and_stops_cleanly() {
     let folder = folder();

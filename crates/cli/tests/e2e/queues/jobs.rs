@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn expired_message_is_counted_dead_lettered_and_redriven() {
     let folder = folder();
@@ -75,6 +76,7 @@ fn redrive_obeys_the_prefixes_and_the_revocation_of_its_key() {
 }
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn schedule_sends_each_tick_once_to_a_paused_queue_across_a_kill() {
     let folder = folder();
@@ -121,6 +123,7 @@ fn schedule_waits_at_the_limit_of_its_plan() {
 }
 
 #[test]
+#[first_tier(SendsAreDurable)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn live_move_fails_no_request_and_repeats_no_message() {
     let folder = folder();

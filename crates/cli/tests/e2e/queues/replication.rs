@@ -164,6 +164,7 @@ fn every_pair_keeps_its_promises_when_its_primary_or_a_copy_is_killed() {
 }
 
 #[test]
+#[first_tier(SendsAreDurable)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_write_is_on_enough_disks_at_its_response_and_survives_losing_num_sync_of_them() {
     let folder = folder();
@@ -213,6 +214,7 @@ fn a_write_is_on_enough_disks_at_its_response_and_survives_losing_num_sync_of_th
 }
 
 #[test]
+#[first_tier(SendsAreDurable)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn lost_asynchronous_writes_can_be_exported_and_the_client_repeats_only_keyed_sends() {
     let folder = folder();
@@ -306,6 +308,7 @@ fn a_moved_spool_is_healthy_only_once_its_old_copy_has_left() {
 }
 
 #[test]
+#[first_tier(SendsAreDurable)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn corruption_in_an_only_copy_names_the_message_and_ends_with_its_deletion() {
     let folder = folder();

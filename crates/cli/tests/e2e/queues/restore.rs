@@ -118,6 +118,7 @@ fn exported(api: &Api, backup: &Path, queue: &str) -> Vec<Value> {
 }
 
 #[test]
+#[first_tier(RestoresAreComplete)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_restored_queue_equals_its_original() {
     let folder = folder();

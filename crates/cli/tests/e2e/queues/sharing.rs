@@ -11,6 +11,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn commands_set_limits_and_snooze_a_unique_job() {
     let folder = folder();
@@ -85,6 +86,7 @@ fn until_empty_waits_for_jobs_behind_the_slot_of_a_dead_worker() {
 }
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn job_that_expires_without_a_delivery_is_a_notice() {
     let folder = folder();

@@ -72,6 +72,7 @@ fn forwarded_deletes_visibility_changes_and_move_tasks_have_their_effect() {
 }
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_query_client_creates_a_queue_sends_and_receives() {
     let folder = folder();

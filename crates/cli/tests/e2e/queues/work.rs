@@ -62,6 +62,7 @@ fn a_timeout_fails_the_job_even_if_the_command_then_exits_with_zero() {
 }
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_lost_lease_or_a_killed_worker_ends_every_descendant() {
     let folder = folder();
@@ -86,6 +87,7 @@ fn a_lost_lease_or_a_killed_worker_ends_every_descendant() {
 }
 
 #[test]
+#[first_tier(MessagesAreDelivered)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn job_whose_lease_expired_twice_is_the_only_one_that_its_worker_holds() {
     let folder = folder();

@@ -72,6 +72,7 @@ fn whole_trees_are_equal_with_and_without_protect_and_after_wipes() {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_row_waits_for_its_file() {
     let place = Place::new(Kind::Server);

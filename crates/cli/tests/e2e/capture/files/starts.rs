@@ -13,6 +13,7 @@ fn lost(place: &Place, root: &str, name: &str) -> Vec<String> {
 }
 
 #[test]
+#[first_tier(ProgramIsUnharmed)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn no_start_destroys_a_file_or_prefers_an_older_one() {
     let place = Place::new(Kind::Folder);

@@ -10,6 +10,7 @@ use crate::session::{Session, bound};
 use serde_json::json;
 
 #[test]
+#[first_tier(JobsFollowTransactions)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_relay_is_killed_after_each_step() {
     let (shop, mut session) = Shop::start();
@@ -69,6 +70,7 @@ fn processes_and_a_standby_relay_at_once_while_writers_are_killed() {
 }
 
 #[test]
+#[first_tier(JobsFollowTransactions)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_commit_that_is_fenced_sends_nothing() {
     let (shop, mut old) = Shop::start();

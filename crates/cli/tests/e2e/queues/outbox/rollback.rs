@@ -6,6 +6,7 @@ use crate::fixture::{highwater, wait_for};
 use crate::session::Session;
 
 #[test]
+#[first_tier(JobsFollowTransactions)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rollback_sends_no_job_twice_and_drops_the_unsent_jobs_of_undone_commits() {
     let (shop, mut session) = Shop::start();

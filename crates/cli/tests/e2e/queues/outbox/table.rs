@@ -14,6 +14,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 #[test]
+#[first_tier(JobsFollowTransactions)]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_job_follows_its_transaction_and_its_savepoint() {
     let (shop, mut session) = Shop::start();

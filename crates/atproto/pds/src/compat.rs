@@ -38,8 +38,8 @@ impl Fact {
     }
 }
 
-#[doc(hidden)]
 impl crate::relay::health::Health {
+    /// The released form of [`Self::crawl_requested`].
     pub fn crawled(&mut self, local: crate::relay::Local, result: crate::relay::Crawl, _joins: u64) {
         self.crawl_requested(local.now, result);
     }

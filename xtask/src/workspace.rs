@@ -32,7 +32,7 @@ const IN_MEMORY: [&str; 4] = [END_TO_END, first_tier::PROGRAM, "http", "xrpc"];
 const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
 
 /// What CI builds. Any other selection resolves other features and compiles again.
-const WORKSPACE: [&str; 3] = ["--locked", "--workspace", "--features=highwater/s3,highwater/system-tools"];
+pub(crate) const WORKSPACE: [&str; 3] = ["--locked", "--workspace", "--features=highwater/s3,highwater/system-tools"];
 
 /// The cluster simulator is slow to compile. It turns on no feature of its own, so leaving it out changes no other crate.
 const WITHOUT_SIMULATOR: &str = "--exclude=highwater-sim";
@@ -158,16 +158,21 @@ fn clippy(selection: &[&str]) -> Result<()> {
 }
 
 fn rustdoc(selection: &[&str]) -> Result<()> {
+    ensure_no_warnings(&messages(doc_command()?.arg("--bins").args(selection))?)
+}
+
+/// `cargo doc` for libraries and examples. The caller selects the packages.
+pub(crate) fn doc_command() -> Result<Command> {
     let mut cargo = process::cargo();
     // Rustdoc needs every crate checked. It reuses clippy's results if it has the same compiler, and the features of the
     // tests, which `--examples` turns on.
-    cargo.args(["doc", "--no-deps", "--keep-going", "--lib", "--bins", "--examples"]).args(selection);
+    cargo.args(["doc", "--no-deps", "--keep-going", "--lib", "--examples"]);
     let sysroot = checked(command("rustc").arg("--print=sysroot"))?;
     let driver = Path::new(sysroot.trim()).join("bin/clippy-driver");
     if driver.exists() {
         cargo.env("RUSTC_WORKSPACE_WRAPPER", driver).env("CLIPPY_ARGS", "");
     }
-    ensure_no_warnings(&messages(&mut cargo)?)
+    Ok(cargo)
 }
 
 pub fn doctests() -> Result<()> {

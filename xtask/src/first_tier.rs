@@ -9,9 +9,6 @@ use anyhow::{Context as _, Result, ensure};
 use std::path::PathBuf;
 use std::process::Command;
 
-/// The test program with the first tier's process tests.
-pub(crate) const PROGRAM: &str = "first_tier";
-
 const PROFILE: &str = "unoptimized";
 
 /// Both commands select the same packages, because any other selection resolves other features and compiles again.
@@ -37,34 +34,12 @@ pub(crate) fn build_product() -> Result<PathBuf> {
 
 /// Builds what is missing. Then runs the process tests, and the unit tests of `protect`, which include its simulation.
 pub(crate) fn test() -> Result<()> {
-    workspace::build_and_test(cargo("test").args(["--no-run", "--lib", "--test", PROGRAM]))
-}
-
-/// The arguments with which a harness skips the tests in `listing`, the output of another harness's `--list`.
-pub(crate) fn except(listing: &str) -> Vec<&str> {
-    let tests = listing.lines().filter_map(|line| line.strip_suffix(": test"));
-    std::iter::once("--exact").chain(tests.flat_map(|test| ["--skip", test])).collect()
+    workspace::build_and_test(cargo("test").args(["--no-run", "--lib", "--test", workspace::FIRST_TIER]))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
-    use crate::process::{checked, files_below, root};
-
-    fn listing(filters: &[&str]) -> String {
-        let harness = std::env::current_exe().expect("this harness");
-        checked(Command::new(harness).args(["--list", "--format=terse"]).args(filters)).expect("a list")
-    }
-
-    #[test]
-    fn each_test_is_in_exactly_one_tier() {
-        const TEST: &str = "first_tier::tests::each_test_is_in_exactly_one_tier";
-        // A name that is only the start of other names skips nothing.
-        let first = listing(&[TEST]) + "first_tier::tests: test\n";
-        let second = listing(&except(&first));
-        assert!(!second.contains(TEST));
-        assert_eq!(second.lines().count() + 1, listing(&[]).lines().count());
-    }
+    use crate::process::{files_below, root};
 
     #[test]
     fn every_marked_test_is_in_the_program() {

@@ -2,7 +2,7 @@
 
 use crate::interop::target;
 use crate::process::{self, checked, command, root};
-use crate::{first_tier, tmpfs};
+use crate::tmpfs;
 use anyhow::{Context as _, Result, ensure};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -22,11 +22,14 @@ const SLOW_TESTS_MAX: usize = 15;
 const END_TO_END: &str = "e2e";
 const END_TO_END_SPARE_THREADS: usize = 2;
 
+/// The test program with the first tier's process tests.
+pub(crate) const FIRST_TIER: &str = "first_tier";
+
 /// The simulator uses virtual time, so its tests have no timeouts and can run whenever a core is idle.
 const SIMULATOR: &str = "sim";
 
 /// Test binaries that start many servers. Those of the storage crates always use the disk.
-const IN_MEMORY: [&str; 4] = [END_TO_END, first_tier::PROGRAM, "http", "xrpc"];
+const IN_MEMORY: [&str; 4] = [END_TO_END, FIRST_TIER, "http", "xrpc"];
 
 /// The fuzz targets are behind a feature because they have no `main`. Only clippy checks them.
 const FUZZ_TARGETS: &str = "--features=highwater-fuzz/targets";
@@ -78,7 +81,7 @@ impl TestBinary {
     }
 
     fn is_end_to_end(&self) -> bool {
-        self.name == END_TO_END || self.name == first_tier::PROGRAM
+        self.name == END_TO_END || self.name == FIRST_TIER
     }
 
     fn run(&self, filters: &[&str]) -> Result<()> {
@@ -196,9 +199,15 @@ pub(crate) fn build_and_test(cargo: &mut Command) -> Result<()> {
 /// Runs every test of the last [`build_rest`] that neither [`test()`] nor [`simulate`] runs.
 pub fn test_rest() -> Result<()> {
     let first = last_messages(TEST_MESSAGES)?;
-    let listing = checked(test_command_in(&first, first_tier::PROGRAM)?.arg("--list"))?;
+    let listing = checked(test_command_in(&first, FIRST_TIER)?.arg("--list"))?;
     let all = test_binaries(&last_messages(ALL_MESSAGES)?);
-    run_tests(remaining(all, &test_binaries(&first)), &first_tier::except(&listing))
+    run_tests(remaining(all, &test_binaries(&first)), &except(&listing))
+}
+
+/// The arguments with which a harness skips the tests in `listing`, the output of another harness's `--list`.
+fn except(listing: &str) -> Vec<&str> {
+    let tests = listing.lines().filter_map(|line| line.strip_suffix(": test"));
+    std::iter::once("--exact").chain(tests.flat_map(|test| ["--skip", test])).collect()
 }
 
 fn remaining(mut all: Vec<TestBinary>, first: &[TestBinary]) -> Vec<TestBinary> {
@@ -358,6 +367,21 @@ mod tests {
         binary.run(&["slow_tests_are_listed_slowest_first"]).expect("it passes");
     }
 
+    fn listing(filters: &[&str]) -> String {
+        let harness = std::env::current_exe().expect("this harness");
+        checked(Command::new(harness).args(["--list", "--format=terse"]).args(filters)).expect("a list")
+    }
+
+    #[test]
+    fn each_test_is_in_exactly_one_tier() {
+        const TEST: &str = "workspace::tests::each_test_is_in_exactly_one_tier";
+        // A name that is only the start of other names skips nothing.
+        let first = listing(&[TEST]) + "workspace::tests: test\n";
+        let second = listing(&except(&first));
+        assert!(!second.contains(TEST));
+        assert_eq!(second.lines().count() + 1, listing(&[]).lines().count());
+    }
+
     #[test]
     fn second_tier_runs_the_process_tests_and_every_binary_that_the_first_lacks() {
         let binary = |name: &str| TestBinary {
@@ -367,7 +391,7 @@ mod tests {
             integration: true,
         };
         let all = [END_TO_END, "log", "new", SIMULATOR].map(binary);
-        let second = remaining(all.into(), &[first_tier::PROGRAM, "log"].map(binary));
+        let second = remaining(all.into(), &[FIRST_TIER, "log"].map(binary));
         assert_eq!(Vec::from_iter(second.iter().map(|binary| &binary.name)), [END_TO_END, "new"]);
     }
 

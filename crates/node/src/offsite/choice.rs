@@ -3,7 +3,8 @@
 use super::error::Error;
 use super::line;
 use super::point::{Kind, Point, tips_at};
-use super::record::{Record, Writer};
+use super::record::Record;
+use super::writer::Writer;
 use highwater_base::Millis;
 
 /// The owner's newest restore point, or the newest up to the time `at`.
@@ -82,4 +83,26 @@ fn finalists(points: &[Point], at: Option<Millis>) -> Vec<Point> {
         other.overlaps(&newest.run) || newest.kind != Kind::Manual && (is_further || is_other_writer)
     };
     [&newest].into_iter().chain(tips.iter().filter(is_rival)).copied().collect()
+}
+
+/// The points after the time `at`, in order: those of the server that wrote the last one up to then, and the manual ones.
+/// Partial points are left out of a line that has others.
+#[must_use]
+pub fn lines_after(points: &[Point], at: Millis) -> [Vec<Point>; 2] {
+    // Each manual backup has a history of its own, which no point continues.
+    let (manual, mut continuous): (Vec<Point>, Vec<Point>) =
+        points.iter().partition(|point| point.kind == Kind::Manual);
+    match choose(&continuous, Some(at)) {
+        Ok(earlier) => continuous.retain(|point| point.follows(&earlier)),
+        Err(Error::NoPoint) => {}
+        Err(_) => return Default::default(),
+    }
+    [continuous, manual].map(|mut line| {
+        line.retain(|point| point.time > at);
+        if line.iter().any(|point| point.kind != Kind::Partial) {
+            line.retain(|point| point.kind != Kind::Partial);
+        }
+        line.sort_by_key(|point| point.time);
+        line
+    })
 }

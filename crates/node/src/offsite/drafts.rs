@@ -5,7 +5,7 @@ use super::bucket::Bucket;
 use super::cipher::Salt;
 use super::error::Error;
 use super::manifest::{Files, are_valid, version_of};
-use super::point::history_name;
+use super::writer::history_name;
 use crate::api::offsite::History;
 use highwater_base::Millis;
 use highwater_cluster::PartitionId;

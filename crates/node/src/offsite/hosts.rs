@@ -1,7 +1,7 @@
 //! Reads the markers with which releases without [ownership records](super::record) noted a single server's host. A
 //! restore names the changes that they show.
 
-use super::point::{NUMBER_MAX, history_name};
+use super::writer::{NUMBER_MAX, history_name};
 use crate::api::offsite::History;
 use highwater_base::Millis;
 

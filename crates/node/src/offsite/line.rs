@@ -4,42 +4,18 @@
 //! A new owner *ends* the lines that it replaces. One that gets another point is live again, which shows that its server
 //! still runs. Markers beside the manifests record this, so one listing shows it, and manifests keep their names.
 
-use super::point::{Kind, Point, history_name};
-use crate::api::offsite::History;
+use super::point::{Kind, Point};
+use super::writer::Line;
 use highwater_base::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The bits of a run's ID that do not name its line.
-const RUN_BITS: u32 = 12;
-
-/// The upper bits of the IDs of a line's runs. The first line, which is the default, has all other runs.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Line(pub u32);
-
-impl Line {
-    pub const FIRST: Self = Self(0);
-
-    /// A line that none of these points could be taken to belong to.
-    pub fn draw(points: &[Point], draw: &mut dyn FnMut() -> u64) -> Self {
-        loop {
-            let line = Self::named_by(draw() as u32);
-            if line != Self::FIRST && points.iter().all(|point| Self::named_by(point.run.id) != line) {
-                return line;
-            }
+/// A line that none of these points could be taken to belong to.
+pub(super) fn unused(points: &[Point], draw: &mut dyn FnMut() -> u64) -> Line {
+    loop {
+        let line = Line::named_by(draw() as u32);
+        if line != Line::FIRST && points.iter().all(|point| Line::named_by(point.run.id) != line) {
+            return line;
         }
-    }
-
-    fn named_by(run_id: u32) -> Self {
-        Self(run_id >> RUN_BITS)
-    }
-
-    pub fn run_id(self, random: u64) -> u32 {
-        if self == Self::FIRST { random as u32 } else { (self.0 << RUN_BITS) | (random as u32 % (1 << RUN_BITS)) }
-    }
-
-    /// The name of the marker that declares it.
-    pub fn marker(self, history: History) -> String {
-        format!("line-{}-{:05x}", history_name(history), self.0)
     }
 }
 

@@ -2,7 +2,8 @@
 
 use super::line;
 use super::point::Point;
-use super::record::{Reason, Record, Writer};
+use super::record::{Reason, Record};
+use super::writer::Writer;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Listing {

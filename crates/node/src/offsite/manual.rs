@@ -3,10 +3,10 @@
 use super::bucket::Bucket;
 use super::cipher::draw_salt;
 use super::error::Error;
-use super::line::Line;
 use super::manifest::{Files, Manifest, Part};
 use super::packer::{Packer, Sizes};
 use super::point::{Kind, Point, Run};
+use super::writer::Line;
 use crate::api::offsite::History;
 use crate::backup::reader::store_folder;
 use crate::backup::{self, AbsentGroup, RestoreError};

@@ -7,13 +7,13 @@ use super::bucket::{Bucket, POINTS};
 use super::choice::{live_heads_beside, owner, owner_record};
 use super::comparison::{Writes, compare, is_ahead};
 use super::error::Error;
-use super::line::{self, Line};
+use super::line;
 use super::listing::Listing;
 use super::origin::{find_forked_line, find_left_out_line};
-use super::point::{Kind, Point, Run, history_name};
-use super::record::{Reason, Record, Writer};
-use super::round::salt;
-use super::source::Source;
+use super::point::{Kind, Point, Run};
+use super::record::{Reason, Record};
+use super::source::{Source, salt};
+use super::writer::{Line, Writer, history_name};
 use crate::api::offsite::History;
 use highwater_base::Digest;
 use highwater_cluster::version::V10;
@@ -49,7 +49,7 @@ impl Start {
     /// A new line in the history of these heads.
     fn new_line(listing: &Listing, heads: &[Point], base: Option<Point>, source: &mut dyn Source) -> Self {
         let after = heads.iter().map(|head| head.number).fold(0, u64::max);
-        Self { line: Line::draw(&listing.points, &mut || source.draw()), base, after, needs_point: true }
+        Self { line: line::unused(&listing.points, &mut || source.draw()), base, after, needs_point: true }
     }
 }
 

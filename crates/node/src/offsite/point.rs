@@ -1,9 +1,7 @@
 //! Restore points, and how they follow each other. The names in one listing say all that this needs.
 
-use super::choice::choose;
-use super::error::Error;
-use super::line::Line;
-use super::record::{Reason, Record, Writer};
+use super::record::{Reason, Record};
+use super::writer::{Line, NUMBER_MAX, Writer, history_name};
 use crate::api::offsite::History;
 use highwater_base::Millis;
 use std::collections::BTreeMap;
@@ -12,8 +10,6 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// How far the times of two nodes of a cluster may differ.
 const SKEW_MS: u64 = 2_000;
-/// No number in a name is larger, except the random ones. As a time, it is in the year 6429.
-pub(super) const NUMBER_MAX: u64 = 1 << 47;
 
 /// The rounds of one process in one term as the uploader, or those of them between two deletions of databases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,10 +71,6 @@ pub struct Point {
     pub(super) line_ended_at: Option<Millis>,
     /// The newest ownership record of its writer. Earlier releases and manual backups write none.
     pub(super) record: Option<Record>,
-}
-
-pub(super) fn history_name(history: History) -> String {
-    format!("{}-{:016x}", history.restores, history.nonce)
 }
 
 impl Point {
@@ -221,26 +213,4 @@ pub(super) fn ranked(points: &[Point], own: History) -> History {
     let all = || points.iter().map(|point| point.run.history);
     let next = all().filter(|_| own.restores > 0).map(|other| other.restores + 1).fold(own.restores, u64::max);
     all().filter(|other| other.nonce == own.nonce).max().unwrap_or(History { restores: next, ..own })
-}
-
-/// The points after the time `at`, in order: those of the server that wrote the last one up to then, and the manual ones.
-/// Partial points are left out of a line that has others.
-#[must_use]
-pub fn lines_after(points: &[Point], at: Millis) -> [Vec<Point>; 2] {
-    // Each manual backup has a history of its own, which no point continues.
-    let (manual, mut continuous): (Vec<Point>, Vec<Point>) =
-        points.iter().partition(|point| point.kind == Kind::Manual);
-    match choose(&continuous, Some(at)) {
-        Ok(earlier) => continuous.retain(|point| point.follows(&earlier)),
-        Err(Error::NoPoint) => {}
-        Err(_) => return Default::default(),
-    }
-    [continuous, manual].map(|mut line| {
-        line.retain(|point| point.time > at);
-        if line.iter().any(|point| point.kind != Kind::Partial) {
-            line.retain(|point| point.kind != Kind::Partial);
-        }
-        line.sort_by_key(|point| point.time);
-        line
-    })
 }

@@ -3,17 +3,9 @@
 //! A record is never rewritten, because some providers have no conditional writes and others forbid a second write. It is
 //! a marker beside the manifests, so the listing that a restore needs anyway shows it.
 
-use super::line::Line;
-use super::point::{NUMBER_MAX, history_name};
+use super::writer::{Line, NUMBER_MAX, Writer, history_name};
 use crate::api::offsite::History;
 use highwater_base::Millis;
-
-/// Who adds restore points: one line of one history.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Writer {
-    pub history: History,
-    pub line: Line,
-}
 
 /// Why a record was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

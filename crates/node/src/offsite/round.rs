@@ -1,7 +1,6 @@
 //! One run's knowledge of the bucket, and the rounds that bring it up to date.
 
 use super::bucket::Bucket;
-use super::cipher::{Salt, draw_salt};
 use super::drafts;
 use super::error::Error;
 use super::manifest::{Files, Manifest, PackId, Part, Range};
@@ -10,7 +9,7 @@ use super::packer::{Packer, Sizes};
 use super::partition::PartitionCopy;
 use super::point::{Kind, Point, Run, ranked, tips};
 use super::retention::HOUR_MS;
-use super::source::Source;
+use super::source::{Source, salt};
 use crate::api::offsite::{History, Origin, Position};
 use crate::backup::order::{PinOrder, Step, active_spools};
 use crate::backup::reader::store_folder;
@@ -73,10 +72,6 @@ pub(super) struct Rounds {
     pub is_shared: bool,
     /// The addresses with which the line was last recorded.
     recorded: Option<BTreeSet<String>>,
-}
-
-pub(super) fn salt(source: &mut dyn Source) -> Salt {
-    draw_salt(&mut || source.draw())
 }
 
 fn name_of(id: PartitionId) -> String {

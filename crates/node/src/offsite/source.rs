@@ -1,5 +1,6 @@
 //! What the uploader needs from its node.
 
+use super::cipher::{Salt, draw_salt};
 use crate::api::Unavailable;
 use crate::api::offsite::{OffsiteStatus, Position};
 use crate::shard::Export;
@@ -82,4 +83,8 @@ pub trait Source {
 
     /// Takes the uploader's status whenever it changes.
     fn report(&mut self, status: OffsiteStatus);
+}
+
+pub(super) fn salt(source: &mut dyn Source) -> Salt {
+    draw_salt(&mut || source.draw())
 }

@@ -147,7 +147,7 @@ fn the_golden_manifest_and_pack_of_version_2_are_read() {
 }
 
 fn run(after: u64, began_ms: u64) -> Run {
-    Run { history: History::default(), after, began_ms, id: after as u32, line: line::Line::FIRST }
+    Run { history: History::default(), after, began_ms, id: after as u32, line: writer::Line::FIRST }
 }
 
 fn point(run: Run, number: u64, time_ms: u64) -> Point {
@@ -263,7 +263,7 @@ fn changes_before(bucket: &Bucket, points: &[Point], at_ms: Option<u64>) -> Vec<
 #[test]
 fn markers_match_their_golden_file() {
     let bucket = empty_bucket();
-    let line = line::Line(0xabcde);
+    let line = writer::Line(0xabcde);
     let runs = [run(0, 1_000), run(1, 20_000), Run { line, id: line.run_id(1), ..run(2, 40_000) }];
     let points = runs.map(|run| point(run, run.after + 1, run.began_ms + 500));
     let arrivals = [("0-1000", "one:/data"), ("1-20000", "two:/data")];
@@ -366,7 +366,7 @@ fn daily_moves_leave_only_the_points_and_markers_of_the_retention() {
     let mut names = Vec::<String>::new();
     let mut previous = None;
     for day in 1..=40 {
-        let line = line::Line(day as u32);
+        let line = writer::Line(day as u32);
         let run = Run { line, id: line.run_id(1), ..run(2 * (day - 1), day * DAY_MS) };
         let [first, last] = [1, 2].map(|count| point(run, run.after + count, run.began_ms + count * HOUR_MS));
         let at = Millis(run.began_ms);

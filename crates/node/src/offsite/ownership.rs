@@ -115,7 +115,8 @@ pub(super) fn settle(
             Ok(Start::continuing(home))
         }
         // It may be a recovery from a snapshot, so it gets a backup. That shares no file with the owner's.
-        None if is_single => {
+        // A member whose address has changed comes from a cluster's volume, and not from a single server's.
+        None if is_single || (is_on_new_host && !source.has_moved()) => {
             let start = Start::new_line(listing, &heads, None, source);
             put_record(bucket, listing, Writer { history, line: start.line }, Reason::Second, &[], source)?;
             Ok(start)
@@ -320,7 +321,9 @@ fn find_home(bucket: &Bucket, heads: &[Point], source: &dyn Source) -> Result<Op
             _ if !addresses.is_empty() => 2 * known >= own.len(),
             // A single server's line, which it also continues once it has become a cluster.
             (Some(own_host), Some(host)) => own_host == host && (own.is_empty() || !source.has_moved()),
-            // The line is from an earlier release, or from before the cluster became a single server.
+            // The record names a cluster, and this is a single server.
+            (Some(_), None) if own.is_empty() && head.record.is_some() => false,
+            // Nothing says where the line was written.
             _ => !source.has_moved(),
         };
         if is_home {

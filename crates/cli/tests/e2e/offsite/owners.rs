@@ -14,6 +14,18 @@ fn restore(bucket: &Bucket) -> (ProcessOutput, String) {
     (output, fs::read_to_string(file).unwrap_or_default())
 }
 
+/// A restore returns `expected`, and prints the command that returns `other`.
+fn assert_restores_beside(bucket: &Bucket, expected: &str, other: &str) {
+    let (output, notes) = restore(bucket);
+    assert_eq!((output.status, notes.as_str()), (0, expected), "{}", output.stderr);
+    let (_, advice) = output.stderr.split_once("another server also backs up here").expect("a warning");
+    let point = advice.split_whitespace().skip_while(|word| *word != "--point").nth(1).expect("a point");
+    let file = bucket.folder.with_file_name("other");
+    drop(fs::remove_file(&file));
+    bucket.run(&["restore", "--stream", "notes/one", "--to", text(&file)], &["--point", point]).ok();
+    assert_eq!(fs::read_to_string(file).expect("restored"), other);
+}
+
 fn wait_until_shared(server: &Server, is_shared: bool) {
     let is_reported = || status(&base(server))["details"].to_string().contains("offsite_shared");
     wait_for("the status", || (is_reported() == is_shared).then_some(()));
@@ -159,20 +171,42 @@ fn older_copy_of_a_single_server_backs_up_beside_the_owner() {
 }
 
 #[test]
-fn older_copy_that_starts_as_a_cluster_uploads_nothing() {
+fn older_copy_that_starts_as_a_cluster_backs_up_beside_the_owner() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
     let [mut production, mut staging] = with_older_copy(&bucket);
     declare_cluster(&mut staging);
     staging.restart();
-    wait_for("the report", || status(&base(&staging)).to_string().contains("taken for a copy").then_some(()));
+    append_and_wait(&base(&staging), "test");
+    wait_until_shared(&staging, true);
     staging.terminate();
-    assert_eq!(restore(&bucket).1, "old real");
+    assert_restores_beside(&bucket, "old real", "old test");
 
-    // The original grows in its own line.
+    // The original does not take the cluster's line for its own.
+    deploy(&mut production);
+    append_and_wait(&base(&production), " too");
+    wait_until_shared(&production, true);
+    production.terminate();
+    assert_restores_beside(&bucket, "old real too", "old test");
+
+    staging.restart();
+    append_and_wait(&base(&staging), " again");
+    assert_restores_beside(&bucket, "old real too", "old test again");
+    highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
+    assert_eq!(restore(&bucket).1, "old test again");
+}
+
+#[test]
+fn older_copy_uploads_nothing_as_a_cluster_once_the_original_is_one() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
     declare_cluster(&mut production);
     production.restart();
     append_and_wait(&base(&production), " too");
+    declare_cluster(&mut staging);
+    staging.restart();
+    wait_for("the report", || status(&base(&staging)).to_string().contains("taken for a copy").then_some(()));
     let (output, notes) = restore(&bucket);
     assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real too", false), "{}", output.stderr);
 }

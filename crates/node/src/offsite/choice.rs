@@ -9,8 +9,8 @@ use highwater_base::Millis;
 
 /// The owner's newest restore point, or the newest up to the time `at`.
 /// # Errors
-/// `NoPoint`, or `Ambiguous` if a server has written since another replaced it without a takeover, two wrote to one line
-/// at the same time, or the times of points without an ownership record contradict their order.
+/// `NoPoint`, or `Ambiguous` if no takeover has decided between two owners that wrote at the same time, a server has
+/// written since a restore or a cluster replaced it, or the times of points without a record contradict their order.
 pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
     match finalists(points, at)[..] {
         [] => Err(Error::NoPoint),
@@ -63,6 +63,12 @@ fn is_contender(point: &Point, owner: &Record, at: Option<Millis>) -> bool {
     was_live && !point.is_left_out_by(owner)
 }
 
+/// Whether a single server wrote `point`, and became the owner after the writer of `other`, in the same history.
+fn is_later_single_server(point: &Point, other: &Point) -> bool {
+    let (Some(own), Some(other)) = (point.record, other.record) else { return false };
+    own.host.is_some() && own.writer.history == other.writer.history && own.number > other.number
+}
+
 /// The point to take, followed by any that may be meant instead.
 fn finalists(points: &[Point], at: Option<Millis>) -> Vec<Point> {
     let mut candidates = Vec::from_iter(points.iter().filter(|point| at.is_none_or(|at| point.time <= at)).copied());
@@ -72,6 +78,13 @@ fn finalists(points: &[Point], at: Option<Millis>) -> Vec<Point> {
     let tips = tips_at(&candidates, at);
     let Some(&newest) = tips.iter().max_by_key(|point| point.time) else { return Vec::new() };
     let is_rival = |other: &&Point| {
+        // A manual point has a history of its own. Its run overlaps only a point whose writes it lacks.
+        if other.overlaps(&newest.run) {
+            return true;
+        }
+        if newest.kind == Kind::Manual || is_later_single_server(&newest, other) {
+            return false;
+        }
         let is_same_history = other.run.history == newest.run.history;
         let is_further = is_same_history && other.number > newest.number;
         let are_recorded = other.record.is_some() && newest.record.is_some();
@@ -79,8 +92,7 @@ fn finalists(points: &[Point], at: Option<Millis>) -> Vec<Point> {
         let is_restored_later = other.run.history.restores > newest.run.history.restores;
         let is_other_writer =
             other.writer() != newest.writer() && (is_same_history || are_recorded || is_restored_later);
-        // A manual point has a history of its own. Its run overlaps only a point whose writes it lacks.
-        other.overlaps(&newest.run) || newest.kind != Kind::Manual && (is_further || is_other_writer)
+        is_further || is_other_writer
     };
     [&newest].into_iter().chain(tips.iter().filter(is_rival)).copied().collect()
 }

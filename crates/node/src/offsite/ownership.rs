@@ -1,7 +1,7 @@
 //! Decides which [line](super::line) a server backs up to, and writes the [records](super::record) of who owns the backup.
 //!
-//! A server that runs where a line was written continues it, and changes no record. Anywhere else it begins a line, and
-//! becomes the owner only if it has the writes of the one before it.
+//! A server that runs where a line was written continues it. Anywhere else it begins a line, and becomes the owner only
+//! if it has the writes of the one before it. A single server that was the owner before a move becomes the owner again.
 
 use super::bucket::{Bucket, POINTS};
 use super::choice::{live_heads_beside, owner, owner_record};
@@ -111,6 +111,10 @@ pub(super) fn settle(
         return record_move(bucket, listing, &heads, home, continued, source);
     }
     match home {
+        // Its successor may have been a copy. That line stays live, so both servers and each restore report the other.
+        Some(home) if is_single && has_moved_away(listing, &home) => {
+            record_move(bucket, listing, &heads, None, vec![home], source)
+        }
         Some(home) if is_single || is_live(&home) || !listing.has_marker(&line::takeover_marker(&home)) => {
             Ok(Start::continuing(home))
         }
@@ -123,6 +127,13 @@ pub(super) fn settle(
         }
         _ => Err(Error::CopiedCluster(bucket.url())),
     }
+}
+
+/// Whether the backup has passed from this line to another by moves alone, and not by a restore or a takeover.
+fn has_moved_away(listing: &Listing, head: &Point) -> bool {
+    let Some(owner) = owner_record(&listing.points) else { return false };
+    let is_other_line = owner.writer.history == head.run.history && owner.writer.line != head.run.line;
+    is_other_line && !head.is_left_out_by(&owner)
 }
 
 /// Whether the server continues its own line, which has gone beyond `other`. A copy has all the writes of an original that

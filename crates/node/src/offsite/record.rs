@@ -16,7 +16,7 @@ pub(super) enum Reason {
     First,
     /// The writer is the first server after a restore.
     Restore,
-    /// The writer runs somewhere else than its predecessor, and has all of that one's writes.
+    /// The writer runs somewhere else than its predecessor, and has all of that one's writes or was the owner before it.
     Move,
     /// The operator ran `backup take-over`.
     Takeover,

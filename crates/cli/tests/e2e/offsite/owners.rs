@@ -89,7 +89,7 @@ fn original_on_a_new_host_is_not_left_out_in_favor_of_its_copy() {
     staging.terminate();
     deploy(&mut production);
     append_and_wait(&base(&production), "real");
-    restore(&bucket).0.fails(2, &["--point"]);
+    assert_restores_beside(&bucket, "old real", "old test");
     wait_until_shared(&production, true);
 }
 
@@ -261,7 +261,7 @@ fn server_that_is_deployed_as_a_cluster_has_moved() {
 }
 
 #[test]
-fn return_to_an_earlier_host_makes_a_restore_ask_only_if_writes_are_missing() {
+fn return_to_an_earlier_host_is_a_move() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
     let [mut first, mut second] = with_complete_copy(&bucket);
@@ -277,5 +277,32 @@ fn return_to_an_earlier_host_makes_a_restore_ask_only_if_writes_are_missing() {
     // A retired machine that boots again looks like an original that returns after its copy has run.
     second.restart();
     append_and_wait(&base(&second), " stale");
+    assert_restores_beside(&bucket, "old test stale", "old test real");
+    wait_until_shared(&second, true);
+    second.terminate();
+    first.restart();
+    append_and_wait(&base(&first), " too");
+    assert_restores_beside(&bucket, "old test real too", "old test stale");
+}
+
+#[test]
+fn restore_after_a_complete_copy_asks_only_while_both_write() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    assert_restores_beside(&bucket, "old real", "old test");
+    wait_until_shared(&production, true);
+
+    append_and_wait(&base(&staging), " again");
     restore(&bucket).0.fails(2, &["--point"]);
+    append_and_wait(&base(&production), " too");
+    restore(&bucket).0.fails(2, &["--point"]);
+
+    staging.terminate();
+    production.terminate();
+    production.restart();
+    append_and_wait(&base(&production), "!");
+    assert_restores_beside(&bucket, "old real too!", "old test again");
 }

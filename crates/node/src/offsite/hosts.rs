@@ -1,5 +1,5 @@
 //! Reads the markers with which releases without [ownership records](super::record) noted a single server's host. A
-//! restore names the changes that they show.
+//! restore names the changes that they show, and the first record takes its host from the last one.
 
 use super::writer::{NUMBER_MAX, history_name};
 use crate::api::offsite::History;
@@ -33,4 +33,10 @@ pub(super) fn changes<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Arrival> 
     let mut arrivals = Vec::from_iter(names.filter_map(Arrival::parse));
     arrivals.sort();
     arrivals.windows(2).filter(|pair| pair[0].host_hash != pair[1].host_hash).map(|pair| pair[1].clone()).collect()
+}
+
+/// The hash of the newest arrival's host, among the names of these markers.
+pub(super) fn last_host<'a>(names: impl Iterator<Item = &'a str>) -> Option<u64> {
+    let last = names.filter_map(Arrival::parse).max()?;
+    u64::from_str_radix(&last.host_hash, 16).ok()
 }

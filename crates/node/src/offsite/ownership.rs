@@ -7,6 +7,7 @@ use super::bucket::{Bucket, POINTS};
 use super::choice::{live_heads_beside, owner, owner_record};
 use super::comparison::{Writes, compare, is_ahead};
 use super::error::Error;
+use super::hosts;
 use super::line;
 use super::listing::Listing;
 use super::origin::{find_forked_line, find_left_out_line};
@@ -122,7 +123,8 @@ pub(super) fn settle(
         // A member whose address has changed comes from a cluster's volume, and not from a single server's.
         None if is_single || (is_on_new_host && !source.has_moved()) => {
             let start = Start::new_line(listing, &heads, None, source);
-            put_record(bucket, listing, Writer { history, line: start.line }, Reason::Second, &[], source)?;
+            let record = next_record(listing, Writer { history, line: start.line }, Reason::Second, source);
+            put_record(bucket, &record, &[])?;
             Ok(start)
         }
         _ => Err(Error::CopiedCluster(bucket.url())),
@@ -177,7 +179,8 @@ fn record_move(
     let is_second = continued.iter().all(|head| owner.map_or(head.is_second(), |owner| head.is_left_out_by(&owner)));
     let reason = if is_second { Reason::Second } else { Reason::Move };
     let start = Start::new_line(listing, heads, Some(base), source);
-    put_record(bucket, listing, Writer { history: base.run.history, line: start.line }, reason, &continued, source)?;
+    let record = next_record(listing, Writer { history: base.run.history, line: start.line }, reason, source);
+    put_record(bucket, &record, &continued)?;
     Ok(start)
 }
 
@@ -211,6 +214,23 @@ fn take_over(
         start.needs_point = true;
     }
     Ok(start)
+}
+
+/// Records the single server whose host a release without records has noted, and returns whether it did. The first server
+/// to be upgraded may be a copy, which must not [`adopt`] the original's line.
+pub(super) fn record_noted_host(bucket: &Bucket, listing: &Listing, source: &dyn Source) -> Result<bool, Error> {
+    if !listing.records.is_empty() {
+        return Ok(false);
+    }
+    let Some(writer) = owner(&listing.points) else { return Ok(false) };
+    let markers = bucket.list(&hosts::folder(writer.history))?;
+    let host = hosts::last_host(markers.iter().map(|(name, _)| name.as_str()));
+    if host.is_none() || !bucket.list(&addresses_folder(writer))?.is_empty() {
+        return Ok(false);
+    }
+    let record = Record { host, ..next_record(listing, writer, Reason::First, source) };
+    put_record(bucket, &record, &rivals(listing, writer))?;
+    Ok(true)
 }
 
 /// Records the owner of a backup that is new, was written by an earlier release, or has lost its records. Returns whether
@@ -252,23 +272,20 @@ fn replace_all(
     reason: Reason,
     source: &dyn Source,
 ) -> Result<(), Error> {
-    put_record(bucket, listing, writer, reason, &rivals(listing, writer), source)
+    let record = next_record(listing, writer, reason, source);
+    put_record(bucket, &record, &rivals(listing, writer))
+}
+
+fn next_record(listing: &Listing, writer: Writer, reason: Reason, source: &dyn Source) -> Record {
+    let number = listing.next_record_number();
+    Record { number, reason, writer, at: source.wall(), host: single_host(source), next_takeover: None }
 }
 
 /// Ends the lines of the `replaced` heads, and then writes a record. In the other order, an interruption would leave
 /// lines that seem to have been written to after they were replaced.
-fn put_record(
-    bucket: &Bucket,
-    listing: &Listing,
-    writer: Writer,
-    reason: Reason,
-    replaced: &[Point],
-    source: &dyn Source,
-) -> Result<(), Error> {
-    let at = source.wall();
-    let host = single_host(source);
-    let record = Record { number: listing.next_record_number(), reason, writer, at, host, next_takeover: None };
-    let ends = replaced.iter().filter(|head| head.line_ended_at.is_none()).map(|head| line::end_marker(head, at));
+fn put_record(bucket: &Bucket, record: &Record, replaced: &[Point]) -> Result<(), Error> {
+    let ends =
+        replaced.iter().filter(|head| head.line_ended_at.is_none()).map(|head| line::end_marker(head, record.at));
     bucket.put_markers(POINTS, ends.chain([record.name()]))
 }
 
@@ -295,11 +312,11 @@ pub(super) fn declare_line(bucket: &Bucket, run: &Run, addresses: &BTreeSet<Stri
     if addresses.is_empty() {
         return Ok(());
     }
-    bucket.put_markers(&addresses_folder(run), addresses.iter().map(|address| address_name(address)))
+    bucket.put_markers(&addresses_folder(run.writer()), addresses.iter().map(|address| address_name(address)))
 }
 
-fn addresses_folder(run: &Run) -> String {
-    format!("{}/addresses-{:05x}", history_name(run.history), run.line.0)
+fn addresses_folder(writer: Writer) -> String {
+    format!("{}/addresses-{:05x}", history_name(writer.history), writer.line.0)
 }
 
 pub(super) fn hash(place: &str) -> u64 {
@@ -318,7 +335,7 @@ fn single_host(source: &dyn Source) -> Option<u64> {
 /// Whether a single server began this point's line, and no cluster has continued it.
 fn is_of_single_server(bucket: &Bucket, point: &Point) -> Result<bool, Error> {
     Ok(point.record.is_some_and(|record| record.host.is_some())
-        && bucket.list(&addresses_folder(&point.run))?.is_empty())
+        && bucket.list(&addresses_folder(point.writer()))?.is_empty())
 }
 
 /// The last of these heads whose line was written from where the server runs now.
@@ -326,7 +343,7 @@ fn find_home(bucket: &Bucket, heads: &[Point], source: &dyn Source) -> Result<Op
     let own = BTreeSet::from_iter(source.peer_addresses().iter().map(|address| address_name(address)));
     let own_host = source.host().map(|host| hash(&host));
     for head in heads.iter().rev() {
-        let addresses = if own.is_empty() { Vec::new() } else { bucket.list(&addresses_folder(&head.run))? };
+        let addresses = if own.is_empty() { Vec::new() } else { bucket.list(&addresses_folder(head.writer()))? };
         let known = addresses.iter().filter(|(name, _)| own.contains(name)).count();
         let is_home = match (own_host, head.record.and_then(|record| record.host)) {
             _ if !addresses.is_empty() => 2 * known >= own.len(),

@@ -116,7 +116,10 @@ impl Rounds {
         source: &mut dyn Source,
     ) -> Result<Self, Error> {
         bucket.claim(&cluster.cluster_id, &mut || source.draw())?;
-        let listing = bucket.listing()?;
+        let mut listing = bucket.listing()?;
+        if ownership::record_noted_host(bucket, &listing, source)? {
+            listing = bucket.listing()?;
+        }
         let history = ranked(&listing.points, history_of(cluster, source)?);
         let Start { line, base: point, after, needs_point } =
             ownership::settle(bucket, &listing, history, occasion, source)?;

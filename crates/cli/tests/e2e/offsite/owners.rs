@@ -306,3 +306,30 @@ fn restore_after_a_complete_copy_asks_only_while_both_write() {
     append_and_wait(&base(&production), "!");
     assert_restores_beside(&bucket, "old real too!", "old test again");
 }
+
+/// Leaves the bucket as a release without ownership records does.
+fn replace_record_by_host_marker(bucket: &Bucket) {
+    let points = bucket.folder.join("points");
+    let entries = fs::read_dir(&points).expect("listed");
+    let mut names = entries.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned());
+    let record = names.find(|name| name.starts_with("owner-")).expect("a record");
+    let [_, _, restores, nonce, _, at_ms, _, host] = Vec::from_iter(record.split('-'))[..] else { panic!("{record}") };
+    let hosts = bucket.folder.join(format!("{restores}-{nonce}/hosts"));
+    fs::create_dir(&hosts).expect("created");
+    fs::rename(points.join(&record), hosts.join(format!("0-{at_ms}-{host}"))).expect("renamed");
+}
+
+/// Regression: the copy recorded itself as the first owner, and the original became a second writer.
+#[test]
+fn copy_that_is_upgraded_first_does_not_become_the_owner() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
+    replace_record_by_host_marker(&bucket);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    assert_restores_beside(&bucket, "old real", "old test");
+    production.restart();
+    append_and_wait(&base(&production), " too");
+    assert_restores_beside(&bucket, "old real too", "old test");
+}

@@ -83,7 +83,7 @@ impl Spool {
     }
 
     #[track_caller]
-    fn confirmed(&self, reply: &Reply) {
+    pub fn confirmed(&self, reply: &Reply) {
         let of = self.nodes.len();
         assert!(matches!(reply.status, 201 | 204), "{reply:?}");
         assert!(

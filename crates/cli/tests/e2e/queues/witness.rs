@@ -28,7 +28,7 @@ fn lose_a_node(data_nodes: usize, witnesses: usize) {
     let spools = parallel(&cases, |(pair, nodes)| Spool::new(&api, *pair, nodes));
     let predicted = predictions(&lab, 2, &spools);
     assert!(!lab.run(1, &["cluster", "status"]).ok().contains("witness_needed"));
-    parallel(&spools, |spool| spool.send("last", 30).is(201));
+    parallel(&spools, |spool| spool.confirmed(&spool.send("last", 30)));
     lab.act("kill", 2);
 
     parallel(cases.iter().zip(&spools).zip(&predicted), |((((replicas, sync), nodes), spool), loss)| {
@@ -45,7 +45,11 @@ fn lose_a_node(data_nodes: usize, witnesses: usize) {
         assert_eq!(may_have_lost, loss["effect"] == "recent_writes_lost", "{name}: {loss}");
         assert!(may_have_lost || spool.bodies() == ["first", "last"], "{name}");
         let waits = *replicas > 1 && *replicas < sync + 2;
-        spool.send("during", if waits { 1 } else { 30 }).is(if waits { 504 } else { 201 });
+        if waits {
+            spool.send("during", 1).fails(504, "operation_unconfirmed");
+        } else {
+            spool.confirmed(&spool.send("during", 30));
+        }
         assert_eq!([loss["stops_writes"] == true, loss["effect"] == "writes_wait"], [waits; 2], "{name}: {loss}");
         assert_eq!(loss.is_null(), !waits && !may_have_lost, "{name}: {loss}");
     });

@@ -37,6 +37,7 @@ fn default_restore_never_returns_a_copy_of_a_cluster_that_wrote_later() {
         OFFSITE_CLONES,
         &[
             "only a queue was written to",
+            "an original returned after its copy",
             "a restore asked for the line",
             "a single server was copied",
             "a test restore ran beside its original",

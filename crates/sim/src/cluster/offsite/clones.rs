@@ -16,7 +16,11 @@ use std::sync::Arc;
 /// The first invariant that broke.
 pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
-        let case = seed / 2 % 6;
+        let case = seed / 2 % 7;
+        if case == 6 {
+            let host = if seed.is_multiple_of(2) { "production" } else { "production, deployed again" };
+            return original_returns(cluster, host);
+        }
         if case == 4 {
             return single_server(cluster, seed.is_multiple_of(2));
         }
@@ -75,6 +79,36 @@ fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
     if is_complete {
         check_restore_asks(&original)?;
     }
+    take_back(&mut original, &mut copy)
+}
+
+/// A single server is down while its complete copy runs, and then starts on `host`.
+fn original_returns(cluster: &mut Cluster, host: &'static str) -> Checked {
+    cluster.size = 1;
+    shop::set_up(cluster)?;
+    let mut original = Site::new(cluster, Arc::default(), None);
+    original.host = Some("production");
+    original.pass_days(1)?;
+    let mut cloned = clone_volumes(original.cluster);
+    let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
+    copy.host = Some("staging");
+    copy.clocks.skipped_ms = original.now();
+    copy.pass_days(2)?;
+    check_restore_names(&original)?;
+    original.host = Some(host);
+    original.clocks.skipped_ms = copy.now();
+    // The second period is longer than points stay.
+    for days in [1, 10] {
+        restart(&mut original)?;
+        original.pass_days(days)?;
+        check_restore_follows(&original, &copy)?;
+        check_shared(&mut original, true)?;
+    }
+    copy.clocks.skipped_ms = original.now();
+    copy.pass_days(1)?;
+    check_shared(&mut copy, true)?;
+    check_restore_asks(&original)?;
+    original.cluster.trace.count("an original returned after its copy");
     take_back(&mut original, &mut copy)
 }
 

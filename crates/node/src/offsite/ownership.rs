@@ -1,7 +1,8 @@
 //! Decides which [line](super::line) a server backs up to, and writes the [records](super::record) of who owns the backup.
 //!
 //! A server that runs where a line was written continues it. Anywhere else it begins a line, and becomes the owner only
-//! if it has the writes of the one before it. A single server that was the owner before a move becomes the owner again.
+//! if it has the writes of the one before it. The owner before a move becomes the owner again when it starts, unless both
+//! it and its successor are clusters.
 
 use super::bucket::{Bucket, POINTS};
 use super::choice::{live_heads_beside, owner, owner_record};
@@ -111,11 +112,19 @@ pub(super) fn settle(
     if !continued.is_empty() {
         return record_move(bucket, listing, &heads, home, continued, source);
     }
-    match home {
-        // Its successor may have been a copy. That line stays live, so both servers and each restore report the other.
-        Some(home) if is_single && has_moved_away(listing, &home) => {
-            record_move(bucket, listing, &heads, None, vec![home], source)
+    if let Some(home) = home
+        && let Some(successor) = find_successor(listing, &heads, &home)
+    {
+        // The successor may have been a copy. Its line stays live, so both servers and each restore report the other.
+        if is_single {
+            return record_move(bucket, listing, &heads, None, vec![home], source);
         }
+        // A restore follows a cluster only if no other owner's line is live.
+        if is_of_single_server(bucket, &successor)? {
+            return record_move(bucket, listing, &heads, None, vec![successor, home], source);
+        }
+    }
+    match home {
         Some(home) if is_single || is_live(&home) || !listing.has_marker(&line::takeover_marker(&home)) => {
             Ok(Start::continuing(home))
         }
@@ -131,11 +140,13 @@ pub(super) fn settle(
     }
 }
 
-/// Whether the backup has passed from this line to another by moves alone, and not by a restore or a takeover.
-fn has_moved_away(listing: &Listing, head: &Point) -> bool {
-    let Some(owner) = owner_record(&listing.points) else { return false };
-    let is_other_line = owner.writer.history == head.run.history && owner.writer.line != head.run.line;
-    is_other_line && !head.is_left_out_by(&owner)
+/// The owner's head, if the backup has passed to it from `home` by moves alone, and not by a restore or a takeover.
+fn find_successor(listing: &Listing, heads: &[Point], home: &Point) -> Option<Point> {
+    let owner = owner_record(&listing.points)?;
+    if home.writer() == owner.writer || home.is_left_out_by(&owner) {
+        return None;
+    }
+    heads.iter().copied().find(|head| head.writer() == owner.writer)
 }
 
 /// Whether the server continues its own line, which has gone beyond `other`. A copy has all the writes of an original that
@@ -150,7 +161,7 @@ fn has_left_behind(
     Ok(is_ahead(bucket, &home, other)? && compare(bucket, &home, source)? == Writes::All)
 }
 
-/// Begins a line after the `continued` ones, whose writes the server has.
+/// Begins a line after the `continued` ones, and ends those.
 fn record_move(
     bucket: &Bucket,
     listing: &Listing,

@@ -261,6 +261,20 @@ fn server_that_is_deployed_as_a_cluster_has_moved() {
 }
 
 #[test]
+fn original_that_returns_as_a_cluster_is_the_owner_again() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    declare_cluster(&mut production);
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    let (output, notes) = restore(&bucket);
+    assert_eq!(notes, "old real");
+    output.fails(0, &["the line of writes changed", "--point"]);
+}
+
+#[test]
 fn return_to_an_earlier_host_is_a_move() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());

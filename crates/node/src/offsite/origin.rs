@@ -28,9 +28,9 @@ pub(super) fn find_left_out_line(
     Ok(None)
 }
 
-/// The head of an earlier owner's line, if the server has all of that and none of its successor's.
+/// The head of an earlier owner's line, if the server has all of that and none of any later owner's.
 ///
-/// The successor may have been a copy, so the server has as good a claim. One that has the successor's first writes is
+/// The successor may have been a copy, so the server has as good a claim. One that has a later owner's first writes is
 /// only an older copy of it.
 pub(super) fn find_forked_line(
     bucket: &Bucket,
@@ -41,15 +41,16 @@ pub(super) fn find_forked_line(
     let mut owners = Vec::from_iter(heads.iter().filter(|head| head.record.is_some() && !head.is_second()));
     owners.sort_by_key(|head| head.record);
     for (&head, successor) in owners.iter().zip(owners.iter().skip(1)).rev() {
-        if compare(bucket, head, source)? != Writes::All {
-            continue;
-        }
         let mut points = Vec::from_iter(listing.points.iter().filter(|point| point.writer() == successor.writer()));
         points.sort_by_key(|point| point.order());
         // A line's first point may hold only the entries of a start, which are the same on any copy.
         let first_with_writes = points.get(1).unwrap_or(successor);
-        let has_forked = compare(bucket, first_with_writes, source)? == Writes::Lacking;
-        return Ok(has_forked.then_some(*head));
+        if compare(bucket, first_with_writes, source)? != Writes::Lacking {
+            return Ok(None);
+        }
+        if compare(bucket, head, source)? == Writes::All {
+            return Ok(Some(*head));
+        }
     }
     Ok(None)
 }

@@ -94,6 +94,25 @@ fn original_on_a_new_host_is_not_left_out_in_favor_of_its_copy() {
 }
 
 #[test]
+fn older_copy_of_an_original_that_has_returned_is_a_second_writer() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    append_and_wait(&base(&production), " too");
+    production.terminate();
+    fs::remove_dir_all(&staging.data).expect("removed");
+    copy_folder(&production.data, &staging.data);
+    production.restart();
+    append_and_wait(&base(&production), "!");
+    deploy(&mut staging);
+    append_and_wait(&base(&staging), " test");
+    assert_eq!(restore(&bucket).1, "old real too!");
+}
+
+#[test]
 fn takeover_outlasts_the_deploys_of_both_servers() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());

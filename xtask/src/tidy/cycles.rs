@@ -93,6 +93,7 @@ fn these_folders_have_no_cycle_at_all() {
     let crates = crates();
     for (directory, folder) in [
         ("crates/cli", "pds"),
+        ("crates/node", "offsite"),
         ("crates/node", "services/streams"),
         ("crates/sim", ""),
         ("crates/sqlite", "frontend/capture"),

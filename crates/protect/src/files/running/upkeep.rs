@@ -39,7 +39,7 @@ impl History {
     fn read(writer: &Writer) -> Result<Self> {
         let (end, manifest) = (writer.end(), writer.store.manifest()?);
         let first_cut_ms = match writer.store.cuts_from(manifest.oldest.offset).next_cut() {
-            // A collection repairs that.
+            // A collection is then due. If it finds the damage too, `repair` runs.
             Err(error) if is_damage(&error) => Some(0),
             cut => cut?.map(|cut| cut.stored_ms),
         };
@@ -89,11 +89,12 @@ fn collect_if_due(shared: &Shared, writer: &Writer, known: &mut Option<History>)
         return Ok(());
     }
     let _collecting = shared.collecting.locked();
-    publish(shared, writer, prepare(writer, window)?)
+    publish(shared, writer, Collection::prepare(writer, cutoff_ms(writer, window), now_ms())?)
 }
 
-fn prepare(writer: &Writer, window: Option<u64>) -> Result<Collection> {
-    Collection::prepare(writer, window.map_or(0, |window| earliest_ms(writer).saturating_sub(window)), now_ms())
+/// When the retention window begins.
+fn cutoff_ms(writer: &Writer, window: Option<u64>) -> u64 {
+    window.map_or(0, |window| earliest_ms(writer).saturating_sub(window))
 }
 
 fn publish(shared: &Shared, writer: &Writer, collection: Collection) -> Result<()> {
@@ -107,7 +108,8 @@ pub(super) fn repair(cutter: &mut Cutter<OsHost>) -> Result<()> {
     if shared.is_damaged.load(SeqCst) || writer.store.remote.stream().backend().is_some_and(|it| it.needs_repair()) {
         shared.is_damaged.store(true, SeqCst);
         let _collecting = shared.collecting.locked();
-        writer.persist(|| match prepare(&writer, cutter.catalog.retention_ms) {
+        let cutoff_ms = cutoff_ms(&writer, cutter.catalog.retention_ms);
+        writer.persist(|| match Collection::salvage(&writer, cutoff_ms, now_ms()) {
             Err(error) if is_damage(&error) => {
                 log!("warning: earlier versions of files are lost, and the catalog begins again: {error}");
                 publish(&shared, &writer, Collection::rebuild(&writer, &cutter.catalog, now_ms())?)

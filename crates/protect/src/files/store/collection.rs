@@ -55,20 +55,16 @@ pub(crate) struct Collection {
     pub lost: HashSet<ChunkId>,
 }
 
-impl Collection {
-    /// Keeps every state that the directory has had since `cutoff_ms`.
-    pub fn prepare(writer: &Writer, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
-        let Manifest { oldest, latest, .. } = writer.store.manifest()?;
-        match Self::prepare_from(writer, &oldest, cutoff_ms, now_ms) {
-            Err(error) if is_damage(&error) && oldest != latest => {
-                log!("warning: earlier versions of files are lost: {error}");
-                Self::prepare_from(writer, &latest, cutoff_ms, now_ms)
-            }
-            result => result,
-        }
-    }
+/// The first half of a collection: the history before the retention window is folded into one image.
+pub(crate) struct Folded {
+    oldest: Image,
+    needed: HashSet<ChunkId>,
+    replay: Replay,
+    lease: Arc<Lease>,
+}
 
-    fn prepare_from(writer: &Writer, image: &Image, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
+impl Folded {
+    pub fn new(writer: &Writer, image: &Image, cutoff_ms: u64) -> Result<Self> {
         let lease = writer.lease();
         let mut replay = writer.store.replay(image)?;
         let first_kept = loop {
@@ -83,11 +79,38 @@ impl Collection {
             needed.extend(cut.chunk_ids());
             replay.apply(&cut);
         }
+        Ok(Self { oldest, needed, replay, lease })
+    }
+
+    /// Reads the cuts inside the window, and stores the latest image.
+    pub fn finish(self, writer: &Writer, now_ms: u64) -> Result<Collection> {
+        let Self { oldest, mut needed, mut replay, lease } = self;
         add_later_cuts(writer, &mut replay, &mut needed)?;
         let latest = store_image(writer, &lease, &replay.catalog, replay.offset)?;
         assert!(replay.catalog.chunk_ids().all(|id| needed.contains(&id)), "no chunk of a current file is deleted");
         let manifest = Manifest { published_ms: now_ms, oldest, latest };
-        Ok(Self { manifest, lost: audit(writer, &needed)?, needed, replay: Some(replay), _images: lease })
+        Ok(Collection { manifest, lost: audit(writer, &needed)?, needed, replay: Some(replay), _images: lease })
+    }
+}
+
+impl Collection {
+    /// Keeps every state that the directory has had since `cutoff_ms`, or fails.
+    pub fn prepare(writer: &Writer, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
+        Folded::new(writer, &writer.store.manifest()?.oldest, cutoff_ms)?.finish(writer, now_ms)
+    }
+
+    /// Like [`Self::prepare`], but gives up the history before the latest image if the stream is damaged there.
+    ///
+    /// No cut may run meanwhile, so that a stream that is growing cannot pass for a damaged one.
+    pub fn salvage(writer: &Writer, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
+        let Manifest { oldest, latest, .. } = writer.store.manifest()?;
+        match Self::prepare(writer, cutoff_ms, now_ms) {
+            Err(error) if is_damage(&error) && oldest != latest => {
+                log!("warning: earlier versions of files are lost: {error}");
+                Folded::new(writer, &latest, cutoff_ms)?.finish(writer, now_ms)
+            }
+            result => result,
+        }
     }
 
     /// Begins the history again with `catalog`, because the stream cannot be read. No cut may run meanwhile.
@@ -115,6 +138,8 @@ impl Collection {
 
 fn add_later_cuts(writer: &Writer, replay: &mut Replay, needed: &mut HashSet<ChunkId>) -> Result<()> {
     let acknowledged = writer.end();
+    // Only a read that began after the acknowledgement can show that a cut is missing.
+    replay.forget_end();
     while let Some(cut) = replay.next_cut()? {
         needed.extend(cut.chunk_ids());
         replay.apply(&cut);

@@ -227,6 +227,11 @@ impl Replay {
         self.offset = self.decoded;
     }
 
+    /// Has [`Self::next_cut`] read again before it reports the end, because the stream may have grown since the last read.
+    pub fn forget_end(&mut self) {
+        self.is_at_end = false;
+    }
+
     pub fn catch_up(&mut self) -> Result<()> {
         while let Some(cut) = self.next_cut()? {
             self.apply(&cut);

@@ -5,7 +5,7 @@ use crate::error::Result;
 use crate::files::catalog::{Catalog, Change, Claim, Cut};
 use crate::files::entry::{Attributes, Chunk, Content, Entry};
 use crate::files::local::install::Install;
-use crate::files::store::collection::Collection;
+use crate::files::store::collection::{Collection, Folded};
 use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::writer::{Lease, Writer};
 use highwater_base::Lock as _;
@@ -39,6 +39,7 @@ fn open(bucket: &Arc<MemoryStore>) -> Result<Store> {
 struct Process {
     writer: Writer,
     uploads: Vec<(Arc<Lease>, Chunk)>,
+    folded: Option<Folded>,
     collection: Option<Collection>,
 }
 
@@ -46,7 +47,7 @@ impl Process {
     fn start(bucket: &Arc<MemoryStore>) -> Result<Self> {
         let writer = Writer::claim(open(bucket)?, bucket.draw(), Claim::default(), None)?;
         writer.stored.locked().extend(writer.store.load()?.catalog.chunk_ids());
-        Ok(Self { writer, uploads: Vec::new(), collection: None })
+        Ok(Self { writer, uploads: Vec::new(), folded: None, collection: None })
     }
 }
 
@@ -69,7 +70,7 @@ fn simulate(seed: u64) -> Result<()> {
     let mut model = Catalog::default();
     let mut states = BTreeMap::new();
     for now_ms in WINDOW_MS..STEPS {
-        let Process { writer, uploads, collection } = &mut process;
+        let Process { writer, uploads, folded, collection } = &mut process;
         match (bucket.below(16), collection.is_some()) {
             (0..=4, _) => {
                 let lease = writer.lease();
@@ -86,7 +87,10 @@ fn simulate(seed: u64) -> Result<()> {
                 assert!(fenced.collection.is_none_or(|it| it.publish(&fenced.writer).is_err()));
                 assert!(fenced.writer.append(&[Cut::default()]).is_err_and(|error| error.is_fenced()));
             }
-            (_, false) => *collection = Some(Collection::prepare(writer, now_ms - WINDOW_MS, now_ms)?),
+            (_, false) => match folded.take() {
+                None => *folded = Some(Folded::new(writer, &writer.store.manifest()?.oldest, now_ms - WINDOW_MS)?),
+                Some(folded) => *collection = Some(folded.finish(writer, now_ms)?),
+            },
             (_, true) => collection.take().expect("it is prepared").publish(writer)?,
         }
         states.insert(now_ms, model.entries.clone());

@@ -52,13 +52,28 @@ pub struct FilesConfig {
     pub is_wanted: bool,
     /// A larger file uploads in the background. With `None`, responses wait for every file.
     pub wait_bytes: Option<u64>,
-    /// The patterns of the files whose writes no response waits for.
+    /// The patterns of the files whose writes no response waits for. The default covers only appended text.
     pub logs: Vec<String>,
+    /// The user gave `logs`, so they cover every write even if they equal the default.
+    pub are_logs_explicit: bool,
+}
+
+const LOGS_DEFAULT: &str = "*.log";
+
+impl FilesConfig {
+    pub(crate) fn has_default_logs(&self) -> bool {
+        !self.are_logs_explicit && self.logs == [LOGS_DEFAULT]
+    }
 }
 
 impl Default for FilesConfig {
     fn default() -> Self {
-        Self { is_wanted: false, wait_bytes: Some(32 << 20), logs: vec!["*.log".to_owned()] }
+        Self {
+            is_wanted: false,
+            wait_bytes: Some(32 << 20),
+            logs: vec![LOGS_DEFAULT.to_owned()],
+            are_logs_explicit: false,
+        }
     }
 }
 

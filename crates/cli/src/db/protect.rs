@@ -31,7 +31,7 @@ pub struct Arguments {
     /// A larger file uploads in the background, and no response waits for it; `all` waits for every file [default: 32MiB]
     #[arg(long, requires = "files", value_name = "SIZE", value_parser = wait_limit)]
     files_wait: Option<WaitLimit>,
-    /// Files whose changes no response waits for; can be repeated, and '' matches none [default: *.log]
+    /// Files whose changes no response waits for; can be repeated, and '' matches none [default: text appended to *.log]
     #[arg(long, requires = "files", value_name = "GLOB")]
     files_log: Vec<String>,
     /// Replicate each file even if it does not continue its stream, as after you restored a backup
@@ -68,6 +68,7 @@ impl Arguments {
         }
         if !self.files_log.is_empty() {
             config.logs.clone_from(&self.files_log);
+            config.are_logs_explicit = true;
         }
         config
     }

@@ -3,8 +3,8 @@
 //! The kernel queues an event before the write that causes it returns. So reading the queue is a barrier, and a commit
 //! or a response beside unchanged files waits for no other thread.
 
-use super::cut::Inbox;
-use super::local::disk::{Disk, as_changed};
+use super::cut::{Inbox, Touch};
+use super::local::disk::{Disk, Pin, as_changed};
 use super::local::mounts::Mounts;
 use super::name::Name;
 use super::store::writer::{Activity, Writer};
@@ -68,11 +68,15 @@ impl Barrier {
     pub fn inbox<T>(&self, use_it: impl FnOnce(&mut Inbox) -> T) -> T {
         let (watcher, inbox) = &mut *self.watched.locked();
         let time_ms = now_ms();
-        match watcher.changed() {
+        let mut closed = BTreeSet::new();
+        let open = |name: &Name| self.disk.open(name).map(|(stat, file)| (stat, Pin::Open(file)));
+        match watcher.read_events(|path| _ = closed.insert(path.to_owned())) {
             Ok(Some(paths)) => {
-                for name in paths.iter().filter_map(|path| Name::within(&self.disk.root, path)) {
+                for path in paths {
+                    let Some(name) = Name::within(&self.disk.root, &path) else { continue };
                     if !name.belongs_to(|it| inbox.is_database(it)) && !self.disk.ignores(&name) {
-                        inbox.add(name);
+                        let touch = if closed.contains(&path) { Touch::Closed } else { Touch::Changed };
+                        inbox.add(name, touch, open);
                     }
                 }
             }

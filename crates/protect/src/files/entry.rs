@@ -1,6 +1,7 @@
 //! One version of a path, and how a file is divided into chunks.
 
 use highwater_client::snapshot::ChunkId;
+use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -74,6 +75,17 @@ pub(crate) struct Stat {
     pub kind: Kind,
     pub attributes: Attributes,
     pub stamp: Stamp,
+}
+
+/// The contents of an examined file.
+pub(crate) trait Pinned {
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>>;
+}
+
+impl Pinned for Vec<u8> {
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        Ok(self.get(range.start as usize..range.end as usize).ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())
+    }
 }
 
 pub(crate) fn hash(bytes: &[u8]) -> [u8; 16] {

@@ -311,6 +311,7 @@ impl Opening {
             incarnation: store.incarnation.get(),
             writers: vec![catalog.claim.writer],
             excluded: self.barrier.disk.excluded.clone(),
+            logs: self.config.logs.clone(),
             mounts: self.mounts(),
             ..Record::default()
         }
@@ -370,7 +371,11 @@ impl Opening {
             log!("{root}: protecting {count} other path(s): restored {restored}, uploading {}", unstored.len());
         }
         let logs = Vec::from_iter(self.config.logs.iter().filter(|it| !it.is_empty()).map(String::as_str)).join(", ");
-        let mut exceptions = Vec::from_iter((!logs.is_empty()).then(|| format!("writes to {logs} (--files-log)")));
+        let mut exceptions = Vec::new();
+        if !logs.is_empty() {
+            let writes = if self.config.has_default_logs() { "text appended" } else { "writes" };
+            exceptions.push(format!("{writes} to {logs} (--files-log)"));
+        }
         if let Some(bytes) = self.config.wait_bytes {
             let size =
                 if bytes.is_multiple_of(1 << 20) { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") };

@@ -3,7 +3,7 @@
 use super::catalog::{Catalog, Change, Claim, Cut};
 use super::entry::{Chunk, Kind};
 use super::local::disk::Disk;
-use super::local::folder::Record;
+use super::local::folder::{Record, Status};
 use super::local::index::Index;
 use super::local::install::Install;
 use super::local::plan::Finding;
@@ -15,6 +15,7 @@ use super::survey::Survey;
 use super::system::{now_ms, random};
 use crate::error::Error;
 use crate::platform::sync_file_system;
+use crate::tree::exclude::is_excluded;
 use highwater_sqlite::capture::{CatalogStream, DirectoryStream, Event, Options};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -227,15 +228,20 @@ impl Stored {
         let Contents { paths, pending, .. } = self.contents();
         let mut report = Report { paths, pending, ..Report::default() };
         if let Some(root) = root {
-            let disk = Disk {
-                root: root.to_owned(),
-                excluded: Record::of(root).unwrap_or_default().excluded,
-                ..Disk::default()
-            };
+            let Record { excluded, logs, .. } = Record::of(root).unwrap_or_default();
+            let disk = Disk { root: root.to_owned(), excluded, ..Disk::default() };
+            let is_running = Status::of(root).is_some_and(|status| status.running);
             let survey = Survey::of(&disk, &parse_all(databases), &self.catalog, &Index::default(), &self.options)?;
+            // The end of a log may lag while `protect` runs, but its stored part must be equal.
+            let is_lagging_log = |name: &Name| {
+                is_running
+                    && is_excluded(&logs, name.path())
+                    && disk.extends(name, &survey.scan.paths[name], &self.catalog.entries[name].content)
+            };
             for (name, finding) in &survey.findings {
                 let problem = match finding {
                     Finding::Same | Finding::OtherAttributes => continue,
+                    Finding::OtherContents if is_lagging_log(name) => continue,
                     Finding::OtherContents => "it differs from the stored file",
                     Finding::Missing => "it is stored, but missing here",
                     Finding::Extra => "it is not stored",

@@ -146,6 +146,11 @@ impl Watcher {
 
     /// The paths that have changed since the last call. `None` if any may have.
     pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
+        self.read_events(|_| {})
+    }
+
+    /// Like [`Self::changed`], and calls `on_close` for each file that a writer has closed.
+    pub(crate) fn read_events(&mut self, mut on_close: impl FnMut(&Path)) -> io::Result<Option<BTreeSet<PathBuf>>> {
         let mut buffer = [MaybeUninit::uninit(); 8 << 10];
         let mut reader = inotify::Reader::new(&self.events, &mut buffer);
         let mut changed = BTreeSet::new();
@@ -162,7 +167,11 @@ impl Watcher {
                 self.directories.remove(&event.wd());
             } else if let Some(path) = self.directories.get(&event.wd()) {
                 let name = event.file_name().map(|name| OsStr::from_bytes(name.to_bytes()));
-                changed.insert(name.map_or_else(|| path.clone(), |name| path.join(name)));
+                let path = name.map_or_else(|| path.clone(), |name| path.join(name));
+                if event.events().contains(ReadFlags::CLOSE_WRITE) {
+                    on_close(&path);
+                }
+                changed.insert(path);
             }
         }
     }

@@ -95,6 +95,10 @@ impl Watcher {
     pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
         Ok(None)
     }
+
+    pub(crate) fn read_events(&mut self, _on_close: impl FnMut(&Path)) -> io::Result<Option<BTreeSet<PathBuf>>> {
+        Ok(None)
+    }
 }
 
 pub(crate) fn sync_file_system(_path: &Path) -> io::Result<()> {

@@ -1,6 +1,7 @@
 //! Examines changed paths, and pins their contents for the cut.
 
-use super::host::{Host, Upload, Uploaded};
+use super::host::{Host, Read, Upload, Uploaded};
+use super::logs::{Lag, TextLog};
 use super::state::Cutter;
 use crate::error::Result;
 use crate::files::entry::{Content, Entry, Kind, Stat};
@@ -26,6 +27,8 @@ const GROWTH_BYTES_MIN: u64 = 1 << 20;
 pub(super) const TICK_MS_MAX: u64 = 2_000;
 /// A file that is rewritten all the time is then stored as it was read.
 const TORN_READS_MAX: u32 = 3;
+/// Hashing a larger log every few seconds would delay responses.
+const WHOLE_LOG_BYTES_MAX: u64 = 8 << 20;
 
 impl<H: Host> Cutter<H> {
     /// Examines these paths, and what may have changed below them.
@@ -148,11 +151,12 @@ impl<H: Host> Cutter<H> {
         if stat.stamp.bytes > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("it is larger than {} GiB", FILE_BYTES_MAX >> 30)));
         }
-        let was_stored = self.known.paths().get(name).is_some_and(|it| it.stamp.inode == stat.stamp.inode)
-            && !self.pending.contains(name)
-            && self.draft.pinned.get(name).map_or(!self.draft.has(name), |earlier| earlier.has_grown);
-        let has_grown = was_stored && self.host.is_log(name) && stat.stamp.bytes > previous_bytes;
-        let unread_bytes = if has_grown { stat.stamp.bytes - previous_bytes } else { stat.stamp.bytes };
+        let is_log = self.register_log(name, &stat, &pin);
+        let read = if is_log { self.read_of_log(name, &stat, previous_bytes) } else { Read::Whole };
+        if read == Read::Ends {
+            self.sampled_logs.insert(name.clone());
+        }
+        let unread_bytes = if read == Read::Whole { stat.stamp.bytes } else { stat.stamp.bytes - previous_bytes };
         self.accept(name, &stat);
         if unread_bytes > self.wait_bytes {
             // A new file may take its old name at once, so its stored version moves with it until it has been read.
@@ -165,16 +169,44 @@ impl<H: Host> Cutter<H> {
             self.pending.add(name, stat.stamp.bytes, Some(self.draft.at.first_pass), self.host.now_ms());
         } else {
             self.pending.remove(name);
-            self.draft.pinned.insert(name.clone(), Upload { stat, pin, previous, has_grown });
+            self.draft.pinned.insert(name.clone(), Upload { stat, pin, previous, read });
         }
         Ok(())
+    }
+
+    /// Lets later appends lag if the file is a log, and returns whether it is one.
+    fn register_log(&mut self, name: &Name, stat: &Stat, pin: &H::Pin) -> bool {
+        match self.host.lag(name) {
+            Lag::Nothing => false,
+            Lag::Everything => true,
+            Lag::AppendedText => {
+                let Some(log) = TextLog::new(stat, pin) else { return false };
+                // An earlier entry stays, so that a rewrite whose event is still to come does not pass for an append.
+                self.host.inbox(|inbox| _ = inbox.text_logs.entry(name.clone()).or_insert(log));
+                true
+            }
+        }
+    }
+
+    fn read_of_log(&self, name: &Name, stat: &Stat, previous_bytes: u64) -> Read {
+        let was_stored = self.known.paths().get(name).is_some_and(|it| it.stamp.inode == stat.stamp.inode)
+            && !self.pending.contains(name)
+            && self.draft.pinned.get(name).map_or(!self.draft.has(name), |earlier| earlier.read != Read::Whole);
+        let is_last_check = self.is_closing && stat.stamp.bytes == previous_bytes && self.sampled_logs.contains(name);
+        if !was_stored || (stat.stamp.bytes <= previous_bytes && !is_last_check) {
+            Read::Whole
+        } else if self.is_closing || stat.stamp.bytes <= WHOLE_LOG_BYTES_MAX {
+            Read::WholeLog
+        } else {
+            Read::Ends
+        }
     }
 
     /// Notes that the path exists in this version.
     fn accept(&mut self, name: &Name, stat: &Stat) {
         // Merely opening a deleted database leaves an empty file.
         let is_new = stat.stamp.bytes > 0 && self.known.paths().get(name).is_none_or(|it| it.stamp.bytes == 0);
-        if stat.kind == Kind::File && is_new && !self.host.is_log(name) {
+        if stat.kind == Kind::File && is_new && self.host.lag(name) == Lag::Nothing {
             self.deletions.note_new_path();
         }
         self.known.insert(name, stat);
@@ -198,6 +230,10 @@ impl<H: Host> Cutter<H> {
         let settled_ms = self.host.now_ms().saturating_sub(TICK_MS_MAX);
         for name in Vec::from_iter(known.chain(troubled).chain([gone]).cloned()) {
             let version = self.known.remove(&name);
+            self.sampled_logs.remove(&name);
+            if self.host.lag(&name) == Lag::AppendedText {
+                self.host.inbox(|inbox| inbox.text_logs.remove(&name));
+            }
             let is_recorded = !self.draft.has(&name) && !self.pending.contains(&name);
             let stored = version.filter(|it| is_recorded && it.is_trusted && it.stamp.changed_ms() < settled_ms);
             if let Some((version, entry)) = stored.zip(self.catalog.entries.get(&name)) {

@@ -1,9 +1,10 @@
 //! All that a cut does to the outside. Production and the simulation differ only in this.
 
 use super::inbox::Inbox;
+use super::logs::Lag;
 use crate::error::Result;
 use crate::files::catalog::Cut;
-use crate::files::entry::{Content, Stat};
+use crate::files::entry::{Content, Pinned, Stat};
 use crate::files::name::Name;
 use std::collections::BTreeSet;
 use std::io;
@@ -25,8 +26,17 @@ pub(crate) struct Upload<P> {
     pub stat: Stat,
     pub pin: P,
     pub previous: Option<Content>,
-    /// It is a log that has grown, so only the last of its stored chunks is compared.
-    pub has_grown: bool,
+    pub read: Read,
+}
+
+/// How much of a file is compared with its previous version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Read {
+    Whole,
+    /// The same for a log that has grown, of which only the new bytes count against `--files-wait`.
+    WholeLog,
+    /// Only the first and the last stored chunk of a large log that has grown, unless one of them differs.
+    Ends,
 }
 
 /// A file whose chunks are stored.
@@ -41,7 +51,7 @@ pub(crate) struct Uploaded {
 pub(crate) trait Host {
     type Commits;
     /// Keeps a file's contents although it is renamed or deleted.
-    type Pin;
+    type Pin: Pinned;
 
     fn now_ms(&self) -> u64;
     /// The later of that and the server's time.
@@ -61,7 +71,7 @@ pub(crate) trait Host {
     fn list(&mut self, folder: &Name) -> io::Result<Vec<Name>>;
     fn read_link(&mut self, name: &Name) -> io::Result<Vec<u8>>;
     fn pin(&mut self, name: &Name) -> io::Result<(Stat, Self::Pin)>;
-    fn is_log(&self, name: &Name) -> bool;
+    fn lag(&self, name: &Name) -> Lag;
 
     /// The results are in the same order. Their chunks are kept at least until the cut ends.
     fn upload(&mut self, files: Vec<Upload<Self::Pin>>) -> Result<Vec<io::Result<Uploaded>>>;

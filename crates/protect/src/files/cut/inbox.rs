@@ -2,9 +2,12 @@
 //!
 //! Each time that a cut takes the changes is a *pass*. A *ticket* is the number of the pass that a response waits for.
 
+use super::logs::{TextLog, Touch};
+use crate::files::entry::{Pinned, Stat};
 use crate::files::name::Name;
 use highwater_base::planted::{Bug, active};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 
 /// More changed paths are found by a scan instead, as during a long outage.
 const CHANGED_MAX: usize = 100_000;
@@ -30,8 +33,11 @@ pub(crate) struct Inbox {
     pub events: Events,
     /// Capture follows their writes.
     pub(super) databases: BTreeSet<Name>,
-    /// The logs that the catalog has, and those of them that have changed.
-    pub(super) logs: BTreeSet<Name>,
+    /// The files of `--files-log` that the catalog has.
+    pub(super) named_logs: BTreeSet<Name>,
+    /// The other logs, for as long as only text is appended to them.
+    pub(super) text_logs: BTreeMap<Name, TextLog>,
+    /// The logs of both kinds whose changes lag.
     pub(super) changed_logs: BTreeSet<Name>,
     pub(super) pass: u64,
     /// The last pass that found a change.
@@ -55,12 +61,21 @@ impl Inbox {
         self.databases.contains(name)
     }
 
-    pub fn add(&mut self, name: Name) {
+    /// Notes an event. `open` is called only for a text log.
+    pub fn add<P: Pinned>(&mut self, name: Name, touch: Touch, open: impl FnOnce(&Name) -> io::Result<(Stat, P)>) {
         if name.belongs_to(|it| self.is_database(it)) {
             return;
         }
+        let mut may_lag = self.named_logs.contains(&name);
+        if let Some(before) = self.text_logs.remove(&name)
+            && let Ok((stat, file)) = open(&name)
+            && let Some(log) = before.follow(&stat, &file)
+        {
+            may_lag = touch == Touch::Changed || log.was_closed();
+            self.text_logs.insert(name.clone(), if touch == Touch::Closed { log.closed() } else { log });
+        }
         // Invariant 9: a program that logs each request would otherwise pay an upload for every read.
-        if self.logs.contains(&name) && !active(Bug::FilesCutForLogs) {
+        if may_lag && !active(Bug::FilesCutForLogs) {
             self.changed_logs.insert(name);
         } else if self.events.changed.len() < CHANGED_MAX {
             self.events.changed.insert(name);

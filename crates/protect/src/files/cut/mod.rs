@@ -9,14 +9,16 @@ mod examine;
 mod host;
 mod inbox;
 mod known;
+mod logs;
 mod pending;
 mod record;
 mod state;
 
 pub(crate) use examine::FILE_BYTES_MAX;
-pub(crate) use host::{Host, Note, Upload, Uploaded};
+pub(crate) use host::{Host, Note, Read, Upload, Uploaded};
 pub(crate) use inbox::Inbox;
 pub(crate) use known::Known;
+pub(crate) use logs::{Lag, Touch};
 pub(crate) use pending::Job;
 pub(crate) use state::Cutter;
 
@@ -27,6 +29,7 @@ use crate::files::name::Name;
 use deletions::{Deletions, Seen};
 use examine::TICK_MS_MAX;
 use highwater_base::planted::{Bug, active};
+use logs::TextLog;
 use pending::Pending;
 use state::Draft;
 use std::collections::BTreeSet;
@@ -51,8 +54,18 @@ impl<H: Host> Cutter<H> {
     /// `known` has the local paths that the start has compared with the catalog.
     pub fn new(mut host: H, catalog: Catalog, known: Known, wait_bytes: u64) -> Self {
         let files = known.paths().iter().filter(|(_, version)| version.kind == Kind::File).map(|(name, _)| name);
-        let logs = files.filter(|name| host.is_log(name) && catalog.entries.contains_key(name)).cloned().collect();
-        host.inbox(|inbox| inbox.logs = logs);
+        for name in files.filter(|name| catalog.entries.contains_key(name)) {
+            match host.lag(name) {
+                Lag::Nothing => {}
+                Lag::Everything => _ = host.inbox(|inbox| inbox.named_logs.insert(name.clone())),
+                Lag::AppendedText => {
+                    // An earlier run has stored this file, so it is no upload under way.
+                    if let Some(log) = host.pin(name).ok().and_then(|(stat, pin)| TextLog::new(&stat, &pin)) {
+                        host.inbox(|inbox| inbox.text_logs.insert(name.clone(), log.closed()));
+                    }
+                }
+            }
+        }
         Self {
             draft: Draft { marked: catalog.pending.clone(), ..Draft::default() },
             host,
@@ -60,6 +73,8 @@ impl<H: Host> Cutter<H> {
             known,
             pending: Pending::default(),
             wait_bytes,
+            sampled_logs: BTreeSet::new(),
+            is_closing: false,
             databases: BTreeSet::new(),
             deletions: Deletions::default(),
             awaited: None,
@@ -83,6 +98,14 @@ impl<H: Host> Cutter<H> {
     /// Has the next cut store the logs that have changed.
     pub fn add_logs(&mut self) {
         for log in self.host.inbox(|inbox| std::mem::take(&mut inbox.changed_logs)) {
+            self.revisit(log);
+        }
+    }
+
+    /// Has the next cuts read every log whole, so that a stop leaves no stale bytes in the middle of one.
+    pub fn begin_closing(&mut self) {
+        self.is_closing = true;
+        for log in self.sampled_logs.clone() {
             self.revisit(log);
         }
     }
@@ -263,8 +286,10 @@ impl<H: Host> Cutter<H> {
                 Change::Remove(name) => (name, false),
                 _ => continue,
             };
-            if self.host.is_log(&name) {
-                self.host.inbox(|inbox| if is_file { inbox.logs.insert(name) } else { inbox.logs.remove(&name) });
+            if self.host.lag(&name) == Lag::Everything {
+                self.host.inbox(
+                    |inbox| if is_file { inbox.named_logs.insert(name) } else { inbox.named_logs.remove(&name) },
+                );
             }
         }
         Ok(())

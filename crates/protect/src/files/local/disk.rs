@@ -1,6 +1,6 @@
 //! Reads the paths that the catalog covers. It follows no symbolic link.
 
-use crate::files::entry::{Attributes, Chunk, Content, Kind, Stamp, Stat, ranges};
+use crate::files::entry::{Attributes, Chunk, Content, Kind, Pinned, Stamp, Stat, ranges};
 use crate::files::name::{Name, TEMPORARY_PREFIX};
 use crate::tree::classify::{CAPTURE_SUFFIX, bound_by, captured_by, is_captures_name, is_gone};
 use crate::tree::exclude::is_excluded;
@@ -150,6 +150,12 @@ impl Disk {
         }
     }
 
+    /// Whether the file is `content` followed by more bytes.
+    pub fn extends(&self, name: &Name, stat: &Stat, content: &Content) -> bool {
+        let start = Stat { stamp: Stamp { bytes: content.bytes(), ..stat.stamp }, ..*stat };
+        stat.stamp.bytes > content.bytes() && self.holds(name, &start, content).unwrap_or(false)
+    }
+
     /// Leaves out these databases. It reads no contents.
     pub fn scan(&self, databases: &BTreeSet<Name>) -> io::Result<Scan> {
         let mut scan = Scan::default();
@@ -185,12 +191,10 @@ pub(crate) fn as_changed(error: io::Error) -> io::Error {
     if has_changed { ErrorKind::NotFound.into() } else { error }
 }
 
-impl Pin {
-    pub fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+impl Pinned for Pin {
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         match self {
-            Self::Bytes(bytes) => {
-                Ok(bytes.get(range.start as usize..range.end as usize).ok_or(ErrorKind::UnexpectedEof)?.to_vec())
-            }
+            Self::Bytes(bytes) => Pinned::read(bytes, range),
             Self::Open(file) => {
                 let mut bytes = vec![0; (range.end - range.start) as usize];
                 file.read_exact_at(&mut bytes, range.start)?;
@@ -198,7 +202,9 @@ impl Pin {
             }
         }
     }
+}
 
+impl Pin {
     /// Whether it was written since `before` without growing. What precedes an append is still a version of the file.
     pub fn was_rewritten(&self, before: &Stat) -> bool {
         let Self::Open(file) = self else { return false };

@@ -39,6 +39,8 @@ pub(crate) struct Record {
     pub folder: (u64, u64),
     pub closed_ms: Option<u64>,
     pub excluded: Vec<String>,
+    /// The patterns of `--files-log`, for `db verify`.
+    pub logs: Vec<String>,
     /// With others, a folder may hold an older state of its files.
     pub mounts: BTreeSet<String>,
 }

@@ -3,7 +3,7 @@
 use super::host::OsHost;
 use crate::error::{Error, Result};
 use crate::files::barrier::Barrier;
-use crate::files::cut::{Cutter, FILE_BYTES_MAX, Job, Upload, Uploaded};
+use crate::files::cut::{Cutter, FILE_BYTES_MAX, Job, Read, Upload, Uploaded};
 use crate::files::entry::Content;
 use crate::files::local::disk::Pin;
 use crate::files::store::transfer;
@@ -90,7 +90,7 @@ fn upload(
             }
             Ok((stat, file)) => {
                 opened.push(job);
-                uploads.push(Upload { stat, pin: Pin::Open(file), previous, has_grown: false });
+                uploads.push(Upload { stat, pin: Pin::Open(file), previous, read: Read::Whole });
             }
             Err(error) => files.push((job, Err(error))),
         }

@@ -102,7 +102,7 @@ fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Member
     let Opening { reconciled, config, origin, .. } = opening;
     let writer = shared.barrier.writer.get().expect("the catalog is claimed").clone();
     let (lease, cuts) = (writer.lease(), catalog.cuts);
-    let host = OsHost { shared, members, writer, lease, logs: config.logs, cuts };
+    let host = OsHost { shared, members, writer, lease, config: config.clone(), cuts };
     let mut cutter = Cutter::new(host, catalog, reconciled.known, config.wait_bytes.unwrap_or(u64::MAX));
     if let Some(wait_bytes) = config.wait_bytes {
         let bytes: u64 = reconciled.unstored.iter().map(|(_, stat)| stat.stamp.bytes).sum();
@@ -290,6 +290,7 @@ impl Cutting {
 
     fn close(&mut self) -> Result<()> {
         self.recheck_from = Name::root();
+        self.cutter.begin_closing();
         self.look_for_changes(usize::MAX);
         self.follow_retention();
         self.store_the_rest()?;

@@ -1,9 +1,10 @@
 //! Gives the cuts the real directory, databases and store.
 
 use super::shared::{Members, Membership, Shared};
+use crate::config::FilesConfig;
 use crate::error::{Error, Result};
 use crate::files::catalog::{Change, Cut};
-use crate::files::cut::{Host, Inbox, Note, Upload, Uploaded};
+use crate::files::cut::{Host, Inbox, Lag, Note, Upload, Uploaded};
 use crate::files::entry::{Content, Stat};
 use crate::files::local::disk::Pin;
 use crate::files::name::Name;
@@ -29,7 +30,7 @@ pub(super) struct OsHost {
     pub writer: Arc<Writer>,
     /// That of the current cut.
     pub lease: Arc<Lease>,
-    pub logs: Vec<String>,
+    pub config: FilesConfig,
     pub cuts: u64,
 }
 
@@ -120,8 +121,14 @@ impl Host for OsHost {
         self.shared.barrier.disk.pin(name)
     }
 
-    fn is_log(&self, name: &Name) -> bool {
-        is_excluded(&self.logs, name.path())
+    fn lag(&self, name: &Name) -> Lag {
+        if !is_excluded(&self.config.logs, name.path()) {
+            Lag::Nothing
+        } else if self.config.has_default_logs() {
+            Lag::AppendedText
+        } else {
+            Lag::Everything
+        }
     }
 
     fn upload(&mut self, files: Vec<Upload<Pin>>) -> Result<Vec<io::Result<Uploaded>>> {

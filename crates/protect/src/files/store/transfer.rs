@@ -3,8 +3,8 @@
 use super::reader::Store;
 use super::writer::{Lease, Writer};
 use crate::error::Result;
-use crate::files::cut::{Upload, Uploaded};
-use crate::files::entry::{Chunk, Content, INLINE_BYTES_MAX, divide, ranges};
+use crate::files::cut::{Read, Upload, Uploaded};
+use crate::files::entry::{Chunk, Content, INLINE_BYTES_MAX, Pinned as _, divide, ranges};
 use crate::files::local::disk::Pin;
 use highwater_parallel::Jobs;
 use std::io;
@@ -70,9 +70,9 @@ fn plan(file: &Upload<Pin>) -> Vec<Part> {
     let previous = file.previous.as_ref().map_or(&[][..], Content::chunks);
     let mut known = Vec::from_iter(ranges(previous).zip(previous));
     // A log that was emptied by its rotation may have grown past its old length.
-    let has_same_end =
+    let is_same =
         |(range, chunk): &(Range<u64>, &Chunk)| file.pin.read(range.clone()).is_ok_and(|it| Chunk::of(&it) == **chunk);
-    if !file.has_grown || !known.last().is_some_and(has_same_end) {
+    if file.read != Read::Ends || !known.first().into_iter().chain(known.last()).all(is_same) {
         known.clear();
     }
     let part = |(at, range): (usize, Range<u64>)| {

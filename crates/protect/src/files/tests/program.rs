@@ -6,6 +6,11 @@ use crate::files::name::Name;
 pub(super) const LARGE_BYTES: usize = 200;
 pub(super) const SMALL_BYTES: usize = 8;
 
+/// The user has given this file with `--files-log`.
+pub(super) const NAMED_LOG: &str = "app.log";
+/// The program keeps this file open, and only appends text.
+pub(super) const TEXT_LOG: &str = "access.log";
+
 pub(super) fn name(text: impl AsRef<str>) -> Name {
     Name::parse(text.as_ref().as_bytes()).expect("a valid name")
 }
@@ -15,6 +20,8 @@ pub(super) fn name(text: impl AsRef<str>) -> Name {
 pub(super) enum Promise {
     /// The file has this version, or a later one.
     Version(Name, u64),
+    /// The file begins with these bytes.
+    Starts(Name, &'static [u8]),
     Deleted(Name),
     DatabaseDeleted(Name),
     Commit,
@@ -26,6 +33,9 @@ pub(super) enum Step {
     MakeFolder(Name),
     /// It creates a missing file. The contents are the version, padded to a length.
     Write(Name, u64, usize),
+    /// This too creates a missing file.
+    Append(Name, &'static [u8]),
+    Close(Name),
     Rename(Name, Name),
     Link(Name, Name),
     Unlink(Name),
@@ -41,8 +51,12 @@ pub(super) enum Step {
 pub(super) const WORKERS: usize = 6;
 
 pub(super) fn install() -> Vec<Step> {
-    let files = ["settings", "linked", "key", "app.log", "pack-0"].map(|it| Step::Write(name(it), 0, SMALL_BYTES));
-    let others = [Step::Link(name("linked"), name("link")), Step::CreateDatabase(name("app.db"))];
+    let files = ["settings", "linked", "key", NAMED_LOG, "pack-0"].map(|it| Step::Write(name(it), 0, SMALL_BYTES));
+    let others = [
+        Step::Append(name(TEXT_LOG), b"\n"),
+        Step::Link(name("linked"), name("link")),
+        Step::CreateDatabase(name("app.db")),
+    ];
     let promises = ["settings", "key"].map(|it| Step::Respond(Promise::Version(name(it), 0)));
     files.into_iter().chain(others).chain(promises).collect()
 }
@@ -56,7 +70,10 @@ pub(super) fn request(worker: usize, number: u64, choice: u64) -> Vec<Step> {
         (0..=2, _) => upload(&format!("{worker}-{number}"), choice),
         (3, 0) => vec![write("settings", 0), write("settings", SMALL_BYTES), promise("settings")],
         (3, 1) => vec![write("linked", SMALL_BYTES), promise("link")],
-        (3, _) => vec![write("app.log", SMALL_BYTES)],
+        (3, _) => {
+            [vec![write(NAMED_LOG, SMALL_BYTES), Step::Append(name(TEXT_LOG), b"\n")], false_log(number, choice / 3)]
+                .concat()
+        }
         (4, 0) => vec![Step::SetReadable(name("key"), false), Step::SetReadable(name("key"), true)],
         (4, _) => vec![
             Step::CreateDatabase(tenant.clone()),
@@ -65,6 +82,22 @@ pub(super) fn request(worker: usize, number: u64, choice: u64) -> Vec<Step> {
         ],
         // Like `git gc`. The next one waits until this pack is stored.
         _ => vec![write(&format!("pack-{number}"), LARGE_BYTES), Step::Unlink(name(format!("pack-{}", number - 1)))],
+    }
+}
+
+/// Writes data to a file that only has the name of a log.
+fn false_log(number: u64, choice: u64) -> Vec<Step> {
+    let file = name(format!("{number}.log"));
+    let append = |bytes: &'static [u8]| Step::Append(file.clone(), bytes);
+    let promise = |bytes: &'static [u8]| Step::Respond(Promise::Starts(file.clone(), bytes));
+    match choice % 5 {
+        // Like LevelDB, whose records may end with text.
+        0 => vec![append(b"\0a"), append(b"b"), promise(b"\0ab")],
+        1 => vec![append(b""), append(b"a"), promise(b"a")],
+        2 => vec![append(b"a"), append(b"\0"), promise(b"a\0")],
+        // An attachment, and one that replaces a shorter one.
+        3 => vec![append(b"a"), append(b"b"), Step::Close(file.clone()), promise(b"ab")],
+        _ => vec![append(b"a"), Step::Write(file.clone(), u64::from_le_bytes(*b"replaced"), 8), promise(b"replaced")],
     }
 }
 

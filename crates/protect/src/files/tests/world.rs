@@ -1,10 +1,10 @@
 //! A directory with inotify, a database and a store, around production's cutter. The program runs between any two of
 //! the cutter's calls.
 
-use super::program::{self, LARGE_BYTES, Promise, Step, WORKERS, name};
+use super::program::{self, LARGE_BYTES, NAMED_LOG, Promise, Step, TEXT_LOG, WORKERS, name};
 use crate::error::Result;
 use crate::files::catalog::{Catalog, Cut};
-use crate::files::cut::{Cutter, Host, Inbox, Job, Known, Note, Upload, Uploaded};
+use crate::files::cut::{Cutter, Host, Inbox, Job, Known, Lag, Note, Touch, Upload, Uploaded};
 use crate::files::entry::{Attributes, Content, Kind, Stamp, Stat};
 use crate::files::name::Name;
 use highwater_base::Random as _;
@@ -52,6 +52,8 @@ struct World {
     paths: BTreeMap<Name, usize>,
     inodes: Vec<Inode>,
     watched: BTreeSet<Name>,
+    /// The paths whose events follow the current step.
+    touched: Vec<Name>,
     inbox: Inbox,
     workers: [(u64, VecDeque<Step>); WORKERS],
     databases: BTreeSet<Name>,
@@ -77,6 +79,7 @@ impl World {
             paths: BTreeMap::new(),
             inodes: Vec::new(),
             watched: BTreeSet::new(),
+            touched: Vec::new(),
             inbox: Inbox::new(100_000),
             workers: Default::default(),
             databases: BTreeSet::new(),
@@ -120,6 +123,13 @@ impl World {
                 Promise::Version(file, version) => {
                     self.require(self.version(&file) >= Some(version), Violation::LostWrite)
                 }
+                Promise::Starts(file, start) => {
+                    let stored = self.stored.entries.get(&file).map(|entry| &entry.content);
+                    self.require(
+                        matches!(stored, Some(Content::Inline(bytes)) if bytes.starts_with(start)),
+                        Violation::LostWrite,
+                    );
+                }
                 Promise::Deleted(file) => {
                     self.require(!self.stored.has(&file) || !self.stored.pending.is_empty(), Violation::LostDeletion);
                 }
@@ -131,19 +141,28 @@ impl World {
         }
     }
 
-    fn notify(&mut self, path: &Name) {
+    fn notify(&mut self, path: &Name, touch: Touch) {
         let overflows = self.pace > 0 && self.random.below(60) == 0;
         if overflows {
             self.inbox.overflow();
         } else if self.watched.contains(&path.parent().unwrap_or_default()) {
-            let ticket = self.inbox.ticket();
-            self.inbox.add(path.clone());
-            self.require(!self.is_log(path) || self.inbox.ticket() == ticket, Violation::WaitForLog);
+            let (ticket, file) = (self.inbox.ticket(), self.open(path));
+            self.inbox.add(path.clone(), touch, |_| file);
+            let may_lag = *path == name(NAMED_LOG) || (*path == name(TEXT_LOG) && !self.is_wiping);
+            self.require(!may_lag || self.inbox.ticket() == ticket, Violation::WaitForLog);
+        }
+    }
+
+    fn open(&self, path: &Name) -> io::Result<(Stat, Vec<u8>)> {
+        let stat = self.stat_now(path).ok_or(ErrorKind::NotFound)?;
+        match &self.inodes[self.paths[path]] {
+            Inode { bytes: Some(bytes), is_unreadable: false, .. } => Ok((stat, bytes.clone())),
+            _ => Err(ErrorKind::PermissionDenied.into()),
         }
     }
 
     fn change(&mut self, path: &Name) -> &mut Inode {
-        self.notify(path);
+        self.touched.push(path.clone());
         let number = *self.paths.entry(path.clone()).or_insert(self.inodes.len());
         self.inodes.resize_with(self.inodes.len().max(number + 1), Inode::default);
         self.inodes[number].changed_ms = self.now_ms / TICK_MS * TICK_MS;
@@ -157,6 +176,8 @@ impl World {
             Step::Write(path, version, bytes) => {
                 self.change(&path).bytes = Some(version.to_le_bytes().into_iter().cycle().take(bytes).collect());
             }
+            Step::Append(path, bytes) => self.change(&path).bytes.get_or_insert_default().extend(bytes),
+            Step::Close(path) => self.notify(&path, Touch::Closed),
             Step::Rename(from, to) => {
                 self.perform(Step::Link(from.clone(), to));
                 self.perform(Step::Unlink(from));
@@ -184,6 +205,9 @@ impl World {
             Step::Respond(promise) => {
                 self.held.push(Response { ticket: self.inbox.ticket(), commit: self.commits.len() - 1, promise });
             }
+        }
+        for path in std::mem::take(&mut self.touched) {
+            self.notify(&path, Touch::Changed);
         }
     }
 
@@ -305,13 +329,15 @@ impl Host for World {
 
     fn pin(&mut self, path: &Name) -> io::Result<(Stat, Vec<u8>)> {
         self.advance();
-        let stat = self.stat_now(path).ok_or(ErrorKind::NotFound)?;
-        let inode = &self.inodes[self.paths[path]];
-        Ok((stat, inode.bytes.clone().filter(|_| !inode.is_unreadable).ok_or(ErrorKind::PermissionDenied)?))
+        self.open(path)
     }
 
-    fn is_log(&self, path: &Name) -> bool {
-        path.bytes().ends_with(b".log")
+    fn lag(&self, path: &Name) -> Lag {
+        match path.bytes() {
+            bytes if bytes == NAMED_LOG.as_bytes() => Lag::Everything,
+            bytes if bytes.ends_with(b".log") => Lag::AppendedText,
+            _ => Lag::Nothing,
+        }
     }
 
     fn upload(&mut self, files: Vec<Upload<Vec<u8>>>) -> Result<Vec<io::Result<Uploaded>>> {

@@ -1,6 +1,7 @@
 //! `protect --files`.
 
 mod commands;
+mod logs;
 mod running;
 mod starts;
 

@@ -15,7 +15,7 @@ use ureq::http::Uri;
 use ureq::http::uri::Authority;
 use ureq::unversioned::resolver::{DefaultResolver, ResolvedSocketAddrs, Resolver};
 use ureq::unversioned::transport::{
-    Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, RustlsConnector, Transport,
+    Buffers, ConnectionDetails, Connector, LazyBuffers, NextTimeout, RustlsConnector, Transport, time,
 };
 use ureq::{Agent, Error, Timeout};
 
@@ -128,6 +128,18 @@ fn has_invalid_port(uri: &Uri) -> bool {
     uri.port().is_none() && !uri.authority().is_some_and(ends_with_host)
 }
 
+/// Looks up the host on another thread, so that the wait can time out. ureq's own timeout panics if no thread starts.
+fn resolve(details: &ConnectionDetails, timeout: Duration) -> Result<ResolvedSocketAddrs, Error> {
+    let (uri, config) = (details.uri.clone(), details.config.clone());
+    let never = NextTimeout { after: time::Duration::NotHappening, ..details.timeout };
+    let (sender, receiver) = std::sync::mpsc::channel();
+    let look_up = move || drop(sender.send(DefaultResolver::default().resolve(&uri, &config, never)));
+    if std::thread::Builder::new().spawn(look_up.clone()).is_err() {
+        look_up();
+    }
+    receiver.recv_timeout(timeout).map_err(|_| Error::Timeout(Timeout::Resolve))?
+}
+
 impl ProgressConnector {
     fn open(&self, details: &ConnectionDetails) -> Result<Option<<Self as Connector>::Out>, Error> {
         if has_invalid_port(details.uri) {
@@ -136,9 +148,7 @@ impl ProgressConnector {
         let mut failure = io::Error::from(io::ErrorKind::AddrNotAvailable);
         let probed = self.probes.clone().map(|agent| (agent, split_origin(&details.uri.to_string()).0.to_owned()));
         let timeout = if probed.is_some() { self.timeout.min(FAILOVER_CONNECT_TIMEOUT) } else { self.timeout };
-        let lookup =
-            NextTimeout { after: until_deadline(self.timeout)?.into(), reason: Timeout::Resolve, ..details.timeout };
-        for address in &DefaultResolver::default().resolve(details.uri, details.config, lookup)? {
+        for address in &resolve(details, until_deadline(self.timeout)?)? {
             match TcpStream::connect_timeout(address, until_deadline(timeout)?) {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;

@@ -38,7 +38,7 @@ const PURE: [(&str, &[&str]); 11] = [
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.
-const LAYERS: [&str; 32] = [
+const LAYERS: [&str; 33] = [
     "highwater-api",
     "highwater-base",
     "highwater-disk",

@@ -4,7 +4,8 @@
 //!
 //! - `s3`, `google`, `azure`: each turns the `environment` into a `provider`
 //! - `databases`, `files`: the requests of a database, and those of backups and offloaded files
-//! - `transport`, `upload`: HTTP; `link`, `retry`: when to give up and to repeat; `attempt`, `failure`: typed failures
+//! - `resolver`, `transport`, `upload`: HTTP
+//! - `link`, `retry`: when to give up and to repeat; `attempt`, `failure`: typed failures
 
 mod attempt;
 mod azure;
@@ -15,6 +16,7 @@ mod files;
 mod google;
 mod link;
 mod provider;
+mod resolver;
 mod retry;
 mod s3;
 mod transport;
@@ -84,8 +86,12 @@ impl CloudStore {
             Scheme::Azure => azure::connect(setup)?,
             Scheme::File => bail!("a directory is not a provider's bucket"),
         };
-        highwater_parallel::require_spare_thread().context("cannot start a thread")?;
-        let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build();
+        let runtime = if highwater_parallel::require_spare_thread().is_ok() {
+            Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build()
+        } else {
+            // The callers then drive the connections while they wait.
+            Builder::new_current_thread().enable_all().build()
+        };
         Ok(Self {
             provider,
             prefix: location.path.trim_matches('/').to_owned(),

@@ -154,6 +154,7 @@ impl Connector {
             )
             .connect_timeout(CONNECT_TIMEOUT)
             .default_headers(options.get_default_headers().cloned().unwrap_or_default())
+            .dns_resolver(std::sync::Arc::new(super::resolver::Resolver))
             .http1_only()
             .https_only(!is_set(Key::AllowHttp))
             .tls_certs_only(self.roots.iter().cloned().chain(of_proxy))

@@ -135,7 +135,7 @@ impl Capture {
     }
 
     pub fn fail(&mut self, code: &str) {
-        self.stop.get_or_insert(Error::Capture(Condition::coded(code, self.file.display())));
+        self.stop.get_or_insert(Error::Capture(Condition::new(code, self.file.display())));
     }
 
     /// Logs the new rows, and sends at most one request.

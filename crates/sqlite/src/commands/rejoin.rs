@@ -21,7 +21,7 @@ use crate::remote::replicator::nodes::remember;
 use crate::remote::restore::History;
 use crate::remote::restore::source::Source;
 use highwater_base::{Digest, Incarnation, Offset, wire};
-use highwater_client::code::{Code, Coded as _};
+use highwater_client::code::Code;
 use highwater_disk::{Disk, File, OpenMode, replace_file};
 use std::io;
 use std::path::Path;

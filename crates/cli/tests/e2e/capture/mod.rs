@@ -37,5 +37,6 @@ mod running;
 mod site;
 mod starts;
 mod stress;
+mod threads;
 #[cfg(target_os = "linux")]
 mod vacated;

@@ -70,7 +70,8 @@ impl Background {
                 ));
                 barrier.wake_cutter();
             };
-            std::thread::Builder::new().name("uploads".into()).spawn(work).map_err(Error::no_thread)?;
+            highwater_parallel::spawn_retrying(|| std::thread::Builder::new().name("uploads".into()), work)
+                .map_err(Error::no_thread)?;
         }
         Ok(finished)
     }

@@ -5,7 +5,7 @@
 use super::context::Context;
 use crate::local::bind::bound_to;
 use crate::local::engine::StopCode;
-use highwater_client::backend::{Buckets, Remote};
+use highwater_client::backend::Remote;
 use std::fmt::Display;
 
 /// One word of a shell's command line.

@@ -14,7 +14,7 @@ use crate::local::engine::{Layout, OpenError};
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::sys::guard::lock;
 use crate::sys::permissions::DatabaseDisk;
-use highwater_client::code::{Code, Coded as _};
+use highwater_client::code::Code;
 use highwater_disk::{Disk, File, OpenMode};
 use std::fmt::Display;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, lchown};

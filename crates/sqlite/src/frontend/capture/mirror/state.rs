@@ -10,7 +10,7 @@ use crate::local::bind::{Lineage, bound_to};
 use crate::local::engine::open::bytes_of;
 use crate::local::settings;
 use crate::sys::json_file::read_json;
-use highwater_client::code::{Code, Coded as _};
+use highwater_client::code::Code;
 use serde::{Deserialize, Serialize};
 use std::io::{self, ErrorKind};
 use std::time::UNIX_EPOCH;

@@ -6,7 +6,7 @@ use super::interface::{Event, Files, Guard, Handle, Logs, Part, Signal};
 use super::os::{Access, EXCLUSIVE, Identity, LockFile, Version, file_clock};
 use super::processes;
 use super::read_only::{open_part, path_of};
-use highwater_disk::{Disk as _, File, OsDisk};
+use highwater_disk::{Disk as _, OsDisk};
 use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};

@@ -18,7 +18,7 @@ use crate::local::engine::lost::SetAside;
 use crate::local::engine::open::{is_hot, remove_if_exists};
 use crate::local::engine::wall;
 use crate::remote::handover;
-use highwater_client::code::{Code, Coded as _};
+use highwater_client::code::Code;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt};
 use std::path::Path;

@@ -10,7 +10,6 @@ use crate::remote::replicator::perform::Body;
 use crate::remote::replicator::report::Report;
 use crate::sys::guard::lock;
 use highwater_base::Clock as _;
-use highwater_client::code::Coded as _;
 use highwater_client::{Cause, TokenId};
 use std::io;
 use std::sync::atomic::Ordering::SeqCst;

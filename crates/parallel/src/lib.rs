@@ -5,7 +5,6 @@
 //!
 //! # Modules
 //! - `budget`: the bytes that running jobs may hold
-//! - `threads`: starts single threads during a shortage
 //!
 //! # Invariants
 //! A loop finishes even if no thread can be started, because the caller then does the work. Thread pools fail in that
@@ -17,9 +16,6 @@
 mod budget;
 #[cfg(test)]
 mod tests;
-mod threads;
-
-pub use threads::{require_spare_thread, spawn_retrying};
 
 use budget::Budget;
 use highwater_base::{Lock as _, planted};
@@ -28,6 +24,22 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc::sync_channel;
 use std::thread::Builder;
+
+/// Fails if no further thread can be started. Call this before a library that would panic instead, as Tokio does.
+/// # Errors
+/// The process has reached its limit on tasks or on memory.
+pub fn require_spare_thread() -> std::io::Result<()> {
+    // The kernel may count a thread for a moment after its join. With two, the first has left by then.
+    let release = Mutex::new(());
+    std::thread::scope(|scope| {
+        let held = release.locked();
+        let first = Builder::new().spawn_scoped(scope, || drop(release.locked()))?;
+        let second = Builder::new().spawn_scoped(scope, || drop(first.join()))?;
+        drop(held);
+        drop(second.join());
+        Ok(())
+    })
+}
 
 /// A list of jobs, and the limits under which they run.
 pub struct Jobs<T> {

@@ -22,13 +22,6 @@ fn caller_does_the_work_if_no_thread_starts() {
 }
 
 #[test]
-fn thread_starts_once_a_shortage_ends() {
-    let mut stack_sizes = [usize::MAX / 4, usize::MAX / 4, 1 << 20].into_iter();
-    let thread = spawn_retrying(|| Builder::new().stack_size(stack_sizes.next().unwrap()), || 7);
-    assert_eq!((thread.unwrap().join().unwrap(), stack_sizes.len()), (7, 0));
-}
-
-#[test]
 fn bytes_are_held_until_their_result_is_taken() {
     let held = AtomicU64::new(0);
     let items = (0..300).map(|number| number % 13).map(|bytes| (bytes, bytes));

@@ -70,8 +70,7 @@ impl Background {
                 ));
                 barrier.wake_cutter();
             };
-            highwater_parallel::spawn_retrying(|| std::thread::Builder::new().name("uploads".into()), work)
-                .map_err(Error::no_thread)?;
+            std::thread::Builder::new().name("uploads".into()).spawn(work).map_err(Error::no_thread)?;
         }
         Ok(finished)
     }

@@ -116,8 +116,7 @@ impl Worker {
 
     /// The thread ends once it was told to sleep, or was told to finish and has closed the source.
     pub fn spawn(mut self: Box<Self>) -> io::Result<JoinHandle<Exit>> {
-        let new_thread = || std::thread::Builder::new().name("highwater-capture".into());
-        highwater_parallel::spawn_retrying(new_thread, move || {
+        std::thread::Builder::new().name("highwater-capture".into()).spawn(move || {
             let captured = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.capture()));
             let result = captured.unwrap_or_else(|_| Err(self.context.error(Code::Internal, "is no longer captured")));
             if result.is_ok() && lock(&self.shared.queue).is_asleep {

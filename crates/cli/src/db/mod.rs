@@ -67,6 +67,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Promote { file, json } => promote::run(&absolute(&file)?, json),
         DbCommand::Restore { url, file, detached, commit, at, only, json } => {
             let holder = holder::of(&url, nodes);
+            let mut listing_outage = None;
             if (protect::is_directory(&file) || only.is_some()) && commit.is_none() {
                 match list::below(&url, client.nodes.clone()) {
                     Ok(mut below) if below.is_directory() => {
@@ -86,6 +87,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                         return Err(crate::exit::coded(Code::NotFound, text));
                     }
                     // One database may be restored to a name that ends with a slash.
+                    Err(error) if crate::exit::is(&error, crate::exit::Status::Later) => listing_outage = Some(error),
                     _ => {}
                 }
             }
@@ -98,6 +100,11 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                 client,
                 json,
             )
+            .map_err(|error| match listing_outage {
+                // Without the listing, a stored directory must not be reported as missing.
+                Some(outage) if crate::exit::is(&error, crate::exit::Status::NotFound) => outage,
+                _ => error,
+            })
         }
         DbCommand::Branch { source, url, commit, at, replace, expires, json } => {
             let point = commit.map(BranchPoint::Commit).or(at.map(BranchPoint::At)).unwrap_or(BranchPoint::Latest);

@@ -4,7 +4,7 @@
 //! or a response beside unchanged files waits for no other thread.
 
 use super::cut::{Inbox, Touch};
-use super::local::disk::{Disk, Pin, as_changed};
+use super::local::disk::{Disk, as_changed};
 use super::local::mounts::Mounts;
 use super::name::Name;
 use super::store::writer::{Activity, Writer};
@@ -69,7 +69,7 @@ impl Barrier {
         let (watcher, inbox) = &mut *self.watched.locked();
         let time_ms = now_ms();
         let mut closed = BTreeSet::new();
-        let open = |name: &Name| self.disk.open(name).map(|(stat, file)| (stat, Pin::Open(file)));
+        let open = |name: &Name| self.disk.open_after_append(name);
         match watcher.read_events(|path| _ = closed.insert(path.to_owned())) {
             Ok(Some(paths)) => {
                 for path in paths {

@@ -29,6 +29,8 @@ pub(super) const TICK_MS_MAX: u64 = 2_000;
 const TORN_READS_MAX: u32 = 3;
 /// Hashing a larger log every few seconds would delay responses.
 const WHOLE_LOG_BYTES_MAX: u64 = 8 << 20;
+/// A binary log holds data, so it is worth more time. This is twice the size at which RocksDB begins a new one.
+const WHOLE_BINARY_LOG_BYTES_MAX: u64 = 128 << 20;
 
 impl<H: Host> Cutter<H> {
     /// Examines these paths, and what may have changed below them.
@@ -151,10 +153,11 @@ impl<H: Host> Cutter<H> {
         if stat.stamp.bytes > FILE_BYTES_MAX {
             return Err(io::Error::other(format!("it is larger than {} GiB", FILE_BYTES_MAX >> 30)));
         }
-        let is_log = self.register_log(name, &stat, &pin);
-        let read = if is_log { self.read_of_log(name, &stat, previous_bytes) } else { Read::Whole };
+        let read = self.choose_read(name, &stat, &pin);
         if read == Read::Ends {
             self.sampled_logs.insert(name.clone());
+        } else {
+            self.sampled_logs.remove(name);
         }
         let unread_bytes = if read == Read::Whole { stat.stamp.bytes } else { stat.stamp.bytes - previous_bytes };
         self.accept(name, &stat);
@@ -174,32 +177,37 @@ impl<H: Host> Cutter<H> {
         Ok(())
     }
 
-    /// Lets later appends lag if the file is a log, and returns whether it is one.
-    fn register_log(&mut self, name: &Name, stat: &Stat, pin: &H::Pin) -> bool {
-        match self.host.lag(name) {
-            Lag::Nothing => false,
-            Lag::Everything => true,
-            Lag::AppendedText => {
-                let Some(log) = TextLog::new(stat, pin) else { return false };
-                // An earlier entry stays, so that a rewrite whose event is still to come does not pass for an append.
-                self.host.inbox(|inbox| _ = inbox.text_logs.entry(name.clone()).or_insert(log));
-                true
-            }
-        }
-    }
-
-    fn read_of_log(&self, name: &Name, stat: &Stat, previous_bytes: u64) -> Read {
-        let was_stored = self.known.paths().get(name).is_some_and(|it| it.stamp.inode == stat.stamp.inode)
-            && !self.pending.contains(name)
-            && self.draft.pinned.get(name).map_or(!self.draft.has(name), |earlier| earlier.read != Read::Whole);
-        let is_last_check = self.is_closing && stat.stamp.bytes == previous_bytes && self.sampled_logs.contains(name);
-        if !was_stored || (stat.stamp.bytes <= previous_bytes && !is_last_check) {
+    /// Returns how much of the file to compare. If it is a text log, its later appends may lag.
+    fn choose_read(&mut self, name: &Name, stat: &Stat, pin: &H::Pin) -> Read {
+        let whole_bytes_max = match self.host.lag(name) {
+            Lag::Nothing => return Read::Whole,
+            Lag::Everything => WHOLE_LOG_BYTES_MAX,
+            Lag::AppendedText => match TextLog::new(stat, pin) {
+                Some(log) => {
+                    // An earlier entry stays, so that a rewrite whose event is still to come is not taken for an append.
+                    self.host.inbox(|inbox| _ = inbox.text_logs.entry(name.clone()).or_insert(log));
+                    WHOLE_LOG_BYTES_MAX
+                }
+                None => WHOLE_BINARY_LOG_BYTES_MAX,
+            },
+        };
+        if !self.continues_stored_version(name, stat) {
             Read::Whole
-        } else if self.is_closing || stat.stamp.bytes <= WHOLE_LOG_BYTES_MAX {
+        } else if self.is_closing || stat.stamp.bytes <= whole_bytes_max {
             Read::WholeLog
         } else {
             Read::Ends
         }
+    }
+
+    /// Whether this is the file that the catalog has, and it has grown or was not written since.
+    fn continues_stored_version(&self, name: &Name, stat: &Stat) -> bool {
+        let Some(Entry { attributes, content }) = self.catalog.entries.get(name) else { return false };
+        let is_unwritten = stat.stamp.bytes == content.bytes() && stat.attributes.modified_ns == attributes.modified_ns;
+        (stat.stamp.bytes > content.bytes() || is_unwritten)
+            && self.known.paths().get(name).is_some_and(|it| it.stamp.inode == stat.stamp.inode)
+            && !self.pending.contains(name)
+            && self.draft.pinned.get(name).map_or(!self.draft.has(name), |earlier| earlier.read != Read::Whole)
     }
 
     /// Notes that the path exists in this version.

@@ -19,7 +19,7 @@ pub(crate) struct Cutter<H: Host> {
     /// A larger file uploads in the background.
     pub(super) wait_bytes: u64,
     /// The logs of which a cut has compared only the ends.
-    pub(super) sampled_logs: BTreeSet<Name>,
+    pub sampled_logs: BTreeSet<Name>,
     pub(super) is_closing: bool,
     pub(super) databases: BTreeSet<Name>,
     pub(super) deletions: Deletions,

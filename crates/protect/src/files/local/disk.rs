@@ -120,6 +120,17 @@ impl Disk {
         Ok((stat.ok_or(ErrorKind::NotFound)?, file))
     }
 
+    /// Like [`Self::open`], but waits for an append that is under way. The kernel sets a file's time before its length,
+    /// so an unfinished append would look like a write in place.
+    pub fn open_after_append(&self, name: &Name) -> io::Result<(Stat, Pin)> {
+        let (before, file) = self.open(name)?;
+        // The seek waits for the writer's lock on most file systems, and the read on XFS. A failure costs one cut.
+        _ = rustix::fs::seek(&file, rustix::fs::SeekFrom::Data(0));
+        drop(file.read_at(&mut [0], 0));
+        let grown = stat_of(&file.metadata()?).filter(|after| after.stamp.bytes > before.stamp.bytes);
+        Ok((grown.unwrap_or(before), Pin::Open(file)))
+    }
+
     pub fn pin(&self, name: &Name) -> io::Result<(Stat, Pin)> {
         let (mut stat, file) = self.open(name)?;
         if stat.stamp.bytes > READ_AT_ONCE_BYTES {

@@ -40,6 +40,7 @@ pub(crate) struct Record {
     pub closed_ms: Option<u64>,
     pub excluded: Vec<String>,
     /// The patterns of `--files-log`, for `db verify`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<String>,
     /// With others, a folder may hold an older state of its files.
     pub mounts: BTreeSet<String>,

@@ -236,12 +236,12 @@ impl Cutting {
     }
 
     fn save_index(&mut self) {
-        let Cutter { known, catalog, pending, .. } = &self.cutter;
+        let Cutter { known, catalog, pending, sampled_logs, .. } = &self.cutter;
         let saved_ms = now_ms();
         let Some(changed) = self.shared.barrier.inbox(|inbox| inbox.changed()) else { return };
         let stored = known.paths().iter().filter(|(name, version)| {
             let is_settled = version.is_trusted && version.stamp.changed_ms() + CLOCK_TICK_MS <= saved_ms;
-            is_settled && !pending.contains(name) && !changed.contains(name)
+            is_settled && !pending.contains(name) && !changed.contains(name) && !sampled_logs.contains(name)
         });
         let files = stored.filter_map(|(name, version)| Some((name, version.stamp, catalog.entries.get(name)?)));
         let index = Index::encode(&boot(), saved_ms, files);

@@ -72,8 +72,12 @@ fn no_name_leaves_its_directory() {
 
 #[test]
 fn record_of_version_1_is_read_and_written_unchanged() {
-    let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/files-1.json"));
-    assert_eq!(serde_json::to_string(&serde_json::from_str::<Record>(golden).unwrap()).unwrap(), golden.trim_end());
+    for golden in [
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/files-1.json")),
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/files-1-logs.json")),
+    ] {
+        assert_eq!(serde_json::to_string(&serde_json::from_str::<Record>(golden).unwrap()).unwrap(), golden.trim_end());
+    }
 }
 
 #[test]

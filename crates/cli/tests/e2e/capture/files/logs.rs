@@ -21,14 +21,16 @@ fn append(place: &Place, name: &str, bytes: &[u8]) -> File {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_response_waits_for_every_change_of_a_log_but_appended_text() {
     let place = Place::new(Kind::Folder);
-    let gated = place.gated("URL data/ --files");
-    let mut journal = append(&place, "data/000003.log", b"\0\x01one");
+    // The journal grows past this limit, which counts only its new bytes.
+    let gated = place.gated("URL data/ --files --files-wait 1kB");
+    let record = b"\0\x01one".repeat(150);
+    let mut journal = append(&place, "data/000003.log", &record);
     let mut upload = append(&place, "data/crash.log", b"one");
     for name in ["data/rewritten.log", "data/deleted.log"] {
         write(&place, name, "old");
     }
     confirm(&gated);
-    journal.write_all(b"\0\x01two").unwrap();
+    journal.write_all(&record).unwrap();
     upload.write_all(b"two").unwrap();
     drop(upload);
     let mut rewritten = File::create(place.path("data/rewritten.log")).unwrap();
@@ -57,6 +59,23 @@ fn appended_text_and_named_logs_hold_no_response() {
         place.link.stalls_uploads.store(true, SeqCst);
         log_and_respond();
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_busy_log_holds_no_response_during_an_outage() {
+    let mut place = Place::new(Kind::Server);
+    let gated = place.gated("URL data/ --files");
+    let mut log = append(&place, "data/app.log", b"start\n");
+    confirm(&gated);
+    place.set_down(true);
+    std::thread::scope(|scope| {
+        let reading = scope.spawn(|| (0..500).for_each(|_| confirm(&gated)));
+        while !reading.is_finished() {
+            log.write_all(b"GET / 200\n").unwrap();
+            std::thread::sleep(Duration::from_micros(50));
+        }
+    });
 }
 
 #[test]

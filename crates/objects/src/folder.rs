@@ -2,20 +2,25 @@
 //!
 //! Only their owner can read new files and directories. Those that exist keep their modes.
 
+use crate::mounts::SeenDirectories;
 use crate::store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
-use highwater_base::{Digest, Millis};
+use highwater_base::{Digest, Lock as _, Millis};
 use std::fs::{self, DirBuilder, File, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::task::{Context, Waker};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// Held while a file in its directory is compared and replaced. No URL can have this name, and no incarnation.
 const LOCK_FILE: &str = "_0000000000000000";
 const LOCK_RETRY: Duration = Duration::from_millis(2);
+
+/// Like the mounts themselves, this belongs to the whole process.
+static SEEN: Mutex<SeenDirectories> = Mutex::new(SeenDirectories::new());
 
 /// The whole file system. An object's name is its absolute path without the first slash.
 pub struct FileSystem;
@@ -48,7 +53,7 @@ struct Files {
 fn request<'a, T>(name: &str, run: impl FnOnce(&Path) -> io::Result<T> + 'a) -> Pending<'a, T> {
     let path = PathBuf::from(format!("/{name}"));
     async move {
-        run(&path).map_err(|error| {
+        while_mounted(&path, run).map_err(|error| {
             let text = format!("{}: {error}", path.display());
             match error.kind() {
                 ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory => {
@@ -60,6 +65,14 @@ fn request<'a, T>(name: &str, run: impl FnOnce(&Path) -> io::Result<T> + 'a) -> 
         })
     }
     .boxed_local()
+}
+
+/// A result counts only if the disk was there both before and after the request.
+fn while_mounted<T>(path: &Path, run: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    SEEN.locked().check(path)?;
+    let result = run(path);
+    SEEN.locked().check(path)?;
+    result
 }
 
 fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
@@ -202,6 +215,21 @@ impl Objects for Files {
 mod tests {
     use super::*;
     use std::os::unix::fs::PermissionsExt as _;
+
+    #[test]
+    fn unmounted_disk_is_an_outage_and_takes_no_object() {
+        let root = tempfile::tempdir().unwrap();
+        let mount = root.path().join("mount");
+        let name = format!("{}/app/chunk/a", mount.strip_prefix("/").unwrap().display());
+        let files = Files { timeout: Duration::ZERO };
+        let put = || files.put(&name, vec![1], Condition::None).now_or_never().unwrap();
+        assert!(put().is_ok());
+        fs::rename(&mount, root.path().join("disk")).unwrap();
+        fs::create_dir(&mount).unwrap();
+        assert!(matches!(put(), Err(Fault::Unavailable(_))));
+        assert!(matches!(files.get(&name).now_or_never(), Some(Err(Fault::Unavailable(_)))));
+        assert_eq!(mount.read_dir().unwrap().count(), 0);
+    }
 
     #[test]
     fn new_files_are_private_and_a_shared_directory_stays_shared() {

@@ -6,7 +6,7 @@
 //! # Modules
 //! - `store`: what a provider must offer; `location`: URLs; `spelling`: advice for the URLs of Litestream
 //! - `cloud`: S3, Google Cloud Storage and Azure, with one module each; `profile`: their credentials as text
-//! - `folder`: a directory as a provider; `memory`: a provider with faults, for simulations
+//! - `folder`, `mounts`: a directory as a provider; `memory`: a provider with faults, for simulations
 //! - `seal`: the frame and the cipher of an object
 //!
 //! # Invariants
@@ -22,6 +22,7 @@ mod folder;
 mod location;
 #[doc(hidden)]
 pub mod memory;
+mod mounts;
 #[doc(hidden)]
 pub mod profile;
 pub mod seal;

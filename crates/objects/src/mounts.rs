@@ -1,0 +1,120 @@
+//! Notices that the disk of a `file://` bucket is unmounted.
+//!
+//! The empty mount point would otherwise pass for a bucket that has lost its objects, and take new ones that the next
+//! mount hides.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Identity {
+    device: u64,
+    inode: u64,
+}
+
+/// The directories on the way to every object that was requested.
+pub(crate) struct SeenDirectories(BTreeMap<PathBuf, Identity>);
+
+impl SeenDirectories {
+    pub(crate) const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Notes the directories of `path`, and fails if one of them has lost its mount.
+    pub(crate) fn check(&mut self, path: &Path) -> io::Result<()> {
+        let mut parent_device = None;
+        for directory in Vec::from_iter(path.ancestors()).into_iter().rev() {
+            let before = self.0.get(directory).copied();
+            let now = match directory.metadata() {
+                Ok(found) if found.is_dir() => Identity { device: found.dev(), inode: found.ino() },
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    // An automounter removes the mount point too.
+                    if before.is_some_and(|before| Some(before.device) != parent_device) {
+                        return Err(unmounted(directory));
+                    }
+                    self.forget(directory);
+                    return Ok(());
+                }
+                // The request itself reports any other error.
+                _ => return Ok(()),
+            };
+            if before != Some(now) {
+                // A disk that is mounted again may get another device number, but keeps its directories.
+                let below = self.below(directory);
+                let mut leaves = below.iter().filter(|it| self.below(it).is_empty());
+                if !below.is_empty() && !leaves.any(|leaf| leaf.is_dir()) {
+                    return Err(unmounted(directory));
+                }
+                self.forget(directory);
+                self.0.insert(directory.to_owned(), now);
+            }
+            parent_device = Some(now.device);
+        }
+        Ok(())
+    }
+
+    fn below(&self, directory: &Path) -> Vec<PathBuf> {
+        let later = self.0.range(directory.to_owned()..).map(|(path, _)| path);
+        later.take_while(|path| path.starts_with(directory)).filter(|path| *path != directory).cloned().collect()
+    }
+
+    /// What was below a deleted or remounted directory says nothing about what is there next.
+    fn forget(&mut self, directory: &Path) {
+        for path in self.below(directory) {
+            self.0.remove(&path);
+        }
+        self.0.remove(directory);
+    }
+}
+
+fn unmounted(directory: &Path) -> io::Error {
+    io::Error::other(format!(
+        "{} is no longer the directory that holds the bucket; mount it again",
+        directory.display()
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+
+    fn seen_bucket(root: &Path) -> (SeenDirectories, PathBuf) {
+        let chunks = root.join("mount/app/chunk");
+        fs::create_dir_all(&chunks).unwrap();
+        let mut seen = SeenDirectories::new();
+        seen.check(&chunks).unwrap();
+        (seen, chunks)
+    }
+
+    #[test]
+    fn bare_mount_point_is_refused_until_the_disk_returns() {
+        let root = tempfile::tempdir().unwrap();
+        let (mut seen, chunks) = seen_bucket(root.path());
+        let (mount, disk) = (root.path().join("mount"), root.path().join("disk"));
+        fs::rename(&mount, &disk).unwrap();
+        fs::create_dir_all(mount.join("app")).unwrap();
+        for path in [&chunks, &mount.join("new.db/root"), &mount] {
+            assert!(seen.check(path).is_err(), "{}", path.display());
+        }
+        // The mount point keeps its new identity, as after a mount with another device number.
+        fs::rename(disk.join("app"), mount.join("app")).unwrap();
+        assert!(seen.check(&chunks).is_ok());
+    }
+
+    #[test]
+    fn missing_directory_is_refused_only_if_it_was_a_mount_point() {
+        for was_mount_point in [false, true] {
+            let root = tempfile::tempdir().unwrap();
+            let (mut seen, chunks) = seen_bucket(root.path());
+            let mount = root.path().join("mount");
+            seen.0.get_mut(&mount).unwrap().device += u64::from(was_mount_point);
+            fs::rename(&mount, root.path().join("disk")).unwrap();
+            assert_eq!(seen.check(&chunks).is_err(), was_mount_point);
+            fs::create_dir(&mount).unwrap();
+            assert_eq!(seen.check(&chunks).is_err(), was_mount_point);
+        }
+    }
+}

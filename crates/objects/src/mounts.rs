@@ -27,11 +27,12 @@ impl SeenDirectories {
         let mut parent_device = None;
         for directory in Vec::from_iter(path.ancestors()).into_iter().rev() {
             let before = self.0.get(directory).copied();
+            let was_mount_point = before.is_some_and(|before| Some(before.device) != parent_device);
             let now = match directory.metadata() {
                 Ok(found) if found.is_dir() => Identity { device: found.dev(), inode: found.ino() },
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     // An automounter removes the mount point too.
-                    if before.is_some_and(|before| Some(before.device) != parent_device) {
+                    if was_mount_point {
                         return Err(unmounted(directory));
                     }
                     self.forget(directory);
@@ -40,6 +41,10 @@ impl SeenDirectories {
                 // The request itself reports any other error.
                 _ => return Ok(()),
             };
+            // The mount may have hidden an older copy of the bucket, which has the same directories.
+            if was_mount_point && Some(now.device) == parent_device {
+                return Err(unmounted(directory));
+            }
             if before != Some(now) {
                 // A disk that is mounted again may get another device number, but keeps its directories.
                 let below = self.below(directory);
@@ -71,7 +76,7 @@ impl SeenDirectories {
 
 fn unmounted(directory: &Path) -> io::Error {
     io::Error::other(format!(
-        "{} is no longer the directory that holds the bucket; mount it again",
+        "{} is no longer the directory that holds the bucket. Mount its disk again, or restart if you have replaced it",
         directory.display()
     ))
 }
@@ -113,7 +118,8 @@ mod tests {
             seen.0.get_mut(&mount).unwrap().device += u64::from(was_mount_point);
             fs::rename(&mount, root.path().join("disk")).unwrap();
             assert_eq!(seen.check(&chunks).is_err(), was_mount_point);
-            fs::create_dir(&mount).unwrap();
+            // An older copy lies beneath the mount.
+            fs::create_dir_all(&chunks).unwrap();
             assert_eq!(seen.check(&chunks).is_err(), was_mount_point);
         }
     }

@@ -129,7 +129,7 @@ fn from_bucket(holder: &dyn Holder, url: &str, yes: bool, page: &mut Page) -> Re
         return Err(exit::coded(Code::NotFound, format!("there is no database at {url}")));
     }
     let incarnation = head?.incarnation;
-    if !yes && let Some(database) = holder.database()? {
+    if !yes && let Some(database) = super::list::with_retries(|| holder.database())? {
         ask(url, &database)?;
     }
     stream::into_result(&stream, stream.delete(Some(incarnation)).1)?;

@@ -1,7 +1,7 @@
 //! Reads the last commit, the window and the copies of each database that a URL names.
 
 use super::holder;
-use super::list::below;
+use super::list::{below, with_retries};
 use super::subject::{Member, Subject};
 use crate::exit::{self, Status};
 use crate::manage::text;
@@ -18,7 +18,8 @@ impl Described {
     pub fn of(subject: &Subject, nodes: Option<&Nodes>) -> Result<Self> {
         let holder = holder::of(&subject.url, nodes);
         if !subject.is_directory {
-            return Ok(Self(BTreeMap::from_iter(holder.database()?.map(|database| (String::new(), database)))));
+            let own = with_retries(|| holder.database())?;
+            return Ok(Self(BTreeMap::from_iter(own.map(|database| (String::new(), database)))));
         }
         let mut databases = below(&subject.url, nodes.cloned())?.databases;
         holder.describe(&mut databases);

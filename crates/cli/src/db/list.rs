@@ -9,7 +9,7 @@ use anyhow::Result;
 use highwater_api::databases::{Database, Point};
 use highwater_client::Nodes;
 use highwater_client::code::Code;
-use highwater_sqlite::capture::{DirectoryStream, Options};
+use highwater_sqlite::capture::{Deadline, DirectoryStream, Options};
 use serde_json::json;
 use std::sync::OnceLock;
 
@@ -25,7 +25,17 @@ pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<N
     error
 }
 
+/// Repeats a listing whose failure may pass.
+pub(super) fn with_retries<T>(list: impl FnMut() -> Result<T>) -> Result<T> {
+    Deadline::after(Deadline::LISTING).repeat(list, |error| exit::is(error, Status::Later), drop)
+}
+
 pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {
+    with_retries(|| below_once(url, nodes.clone()))
+}
+
+/// For a start, which has a deadline of its own.
+pub(super) fn below_once(url: &str, nodes: Option<Nodes>) -> Result<Below> {
     let mut below = holder::of(url, nodes.as_ref()).streams_below()?;
     // A catalog has a database's content type. A server cannot describe it, and a bucket lists its directory's starts.
     let may_be_catalog = |(name, database): &&(String, Database)| match &below.other_streams {
@@ -65,13 +75,13 @@ pub(super) fn is_catalog(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
 /// The point-in-time window of the database at `url`. `None` keeps all history.
 pub(super) fn retention_ms(url: &str, nodes: &Nodes) -> Result<Option<u64>> {
     // The database's path is a prefix of all the others.
-    let own = holder::of(url, Some(nodes)).list()?.into_iter().next();
+    let own = with_retries(|| holder::of(url, Some(nodes)).list())?.into_iter().next();
     Ok(own.and_then(|database| database.contents?.retention_ms))
 }
 
 pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     let holder = holder::of(url, nodes.as_ref());
-    let mut databases = holder.list()?;
+    let mut databases = with_retries(|| holder.list())?;
     databases
         .retain(|it| it.error.is_none() || !is_catalog(&holder.url_of_listed(it), nodes.as_ref()).unwrap_or(false));
     if json {

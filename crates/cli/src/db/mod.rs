@@ -67,7 +67,6 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Promote { file, json } => promote::run(&absolute(&file)?, json),
         DbCommand::Restore { url, file, detached, commit, at, only, json } => {
             let holder = holder::of(&url, nodes);
-            let mut listing_outage = None;
             if (protect::is_directory(&file) || only.is_some()) && commit.is_none() {
                 match list::below(&url, client.nodes.clone()) {
                     Ok(mut below) if below.is_directory() => {
@@ -86,8 +85,9 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                         let text = format!("--only needs a protected directory, and there is none at {url}");
                         return Err(crate::exit::coded(Code::NotFound, text));
                     }
+                    // Without the listing, a stored directory would be reported as missing.
+                    Err(error) if crate::exit::is(&error, crate::exit::Status::Later) => return Err(error),
                     // One database may be restored to a name that ends with a slash.
-                    Err(error) if crate::exit::is(&error, crate::exit::Status::Later) => listing_outage = Some(error),
                     _ => {}
                 }
             }
@@ -100,11 +100,6 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                 client,
                 json,
             )
-            .map_err(|error| match listing_outage {
-                // Without the listing, a stored directory must not be reported as missing.
-                Some(outage) if crate::exit::is(&error, crate::exit::Status::NotFound) => outage,
-                _ => error,
-            })
         }
         DbCommand::Branch { source, url, commit, at, replace, expires, json } => {
             let point = commit.map(BranchPoint::Commit).or(at.map(BranchPoint::At)).unwrap_or(BranchPoint::Latest);

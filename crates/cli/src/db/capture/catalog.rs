@@ -73,7 +73,7 @@ impl Catalog for Stores {
         if let Some((_, why)) = self.refusal.get().filter(|(refused, _)| refused == url) {
             return Err(Error::Unavailable(why.clone()));
         }
-        list::below(url, self.nodes.clone()).map(listing).map_err(typed)
+        list::below_once(url, self.nodes.clone()).map(listing).map_err(typed)
     }
 
     fn has_litestream_replica(&self, url: &str) -> Result<bool, Error> {

@@ -6,6 +6,7 @@ use super::site::{CREATE, ROWS, Running, insert};
 use crate::content::{stock, stock_write};
 use crate::fixture::signal;
 use rustix::process::Signal;
+use std::sync::atomic::Ordering::SeqCst;
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
@@ -130,4 +131,19 @@ fn a_database_recreated_behind_an_open_gate_survives_a_kill() {
     place.set_down(false);
     assert_eq!(place.sql("URL data/", "data/a.db", ROWS).ok(), "1,3\n");
     assert_eq!(place.restored("URL/a.db"), "1,3");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_failed_listing_is_repeated() {
+    for kind in [Kind::S3, Kind::Server] {
+        let place = Place::new(kind);
+        place.sql("URL data/", "data/app.db", CREATE).ok();
+        for command in ["db restore URL copy/", "db verify URL", "db list URL", "protect URL new/ -- true"] {
+            place.link.failing_listings.store(3, SeqCst);
+            place.run(command).ok();
+            assert_eq!(place.link.failing_listings.load(SeqCst), 0, "{kind:?} {command}");
+        }
+        assert_eq!(["copy/app.db", "new/app.db"].map(|file| stock(&place.path(file), ROWS)), ["1\n", "1\n"]);
+    }
 }

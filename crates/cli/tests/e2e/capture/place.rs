@@ -34,6 +34,8 @@ pub struct Link {
     pub stalls_uploads: AtomicBool,
     pub listing_delay_ms: AtomicU64,
     pub listings: AtomicU64,
+    /// This many of the next listings of a directory lose their connection.
+    pub failing_listings: AtomicU64,
 }
 
 impl Link {
@@ -44,6 +46,11 @@ impl Link {
             if bytes.starts_with(b"GET /bucket?") {
                 link.listings.fetch_add(1, SeqCst);
                 std::thread::sleep(Duration::from_millis(link.listing_delay_ms.load(SeqCst)));
+            }
+            let lists_folders = bytes.starts_with(b"GET /bucket?delimiter") || bytes.starts_with(b"GET /v1/databases?");
+            if lists_folders && link.failing_listings.load(SeqCst) > 0 {
+                link.failing_listings.fetch_sub(1, SeqCst);
+                return Verdict::Close;
             }
             if link.stalls_uploads.load(SeqCst) && *sent > 200_000 { Verdict::Stall } else { Verdict::Pass }
         };

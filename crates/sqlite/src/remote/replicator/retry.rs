@@ -75,6 +75,9 @@ pub struct Deadline {
 }
 
 impl Deadline {
+    /// How long a listing is repeated, because its requests have no retries of their own. It outlasts a change of leader.
+    pub const LISTING: Duration = Duration::from_secs(10);
+
     /// The time counts from now.
     #[must_use]
     pub fn after(timeout: Duration) -> Self {

@@ -10,7 +10,7 @@ use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
-use highwater_protect::files::{Report, Stored};
+use highwater_protect::files::{Report, Stored, whole_state_advice};
 use highwater_sqlite::capture::Options;
 use serde_json::json;
 
@@ -41,6 +41,8 @@ pub(super) fn status(url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Resul
         ("retention", show_window(contents.retention_ms)),
     ];
     rows.extend(contents.pending.into_iter().map(|name| ("pending", name)));
+    rows.extend(contents.incomplete.into_iter().map(|(name, lack)| ("incomplete", format!("{name} {lack}"))));
+    rows.extend(contents.whole_time_ms.map(|time_ms| ("last whole state", time(time_ms))));
     rows.extend(contents.deleted_databases.into_iter().map(|name| ("deleted database", name)));
     output::table(&rows)
 }
@@ -88,7 +90,18 @@ pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: 
     }
 }
 
+pub(super) fn print_way_back(url: &str, report: &Report) {
+    if let Some(time_ms) = report.whole_time_ms
+        && !(report.pending.is_empty() && report.incomplete.is_empty())
+    {
+        eprintln!("highwater: {}", whole_state_advice(url, time_ms));
+    }
+}
+
 pub(crate) fn print_problems(report: &Report) {
+    for (name, lack) in &report.incomplete {
+        eprintln!("highwater: warning: {name} {lack}");
+    }
     for name in &report.pending {
         eprintln!("highwater: warning: {name} is pending: its latest contents were not stored");
     }

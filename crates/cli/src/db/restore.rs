@@ -154,6 +154,7 @@ pub fn directory(
     let mut page = json!({ "databases": results });
     if let Some(report) = &report {
         files::print_problems(report);
+        files::print_way_back(url, report);
         page["files"] = serde_json::to_value(report)?;
     }
     if json {

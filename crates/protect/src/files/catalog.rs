@@ -1,6 +1,6 @@
 //! The catalog: what a restore of the directory yields, and the changes that lead from one such state to the next.
 
-use super::entry::{Entry, Kind};
+use super::entry::{Chunk, Entry, Kind};
 use super::name::Name;
 use highwater_client::snapshot::ChunkId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +21,16 @@ pub(crate) enum Change {
     ForgetDeletion(Name),
     /// The point-in-time window. `None` keeps all history.
     Retention(Option<u64>),
+    /// The stored version changed while it was read. Only a file without a clean version is stored like that.
+    Torn(Name),
+    /// The path was pending when its machine was lost. The time is that of the last whole state before.
+    Lost(Name, Option<u64>),
+    /// The operator has accepted every loss so far.
+    DismissLosses,
+    /// Only in an image: the time of the last whole state.
+    WholeAt(u64),
+    /// Only in an image: what the path was in that state.
+    WholeEntry(Name, Option<Entry>),
 }
 
 /// The changes up to one instant. A reader applies all of them, or none.
@@ -51,6 +61,19 @@ pub(crate) struct Catalog {
     pub entries: BTreeMap<Name, Entry>,
     pub pending: BTreeSet<Name>,
     pub deleted_databases: BTreeMap<Name, u64>,
+    pub torn: BTreeSet<Name>,
+    pub lost: BTreeMap<Name, Option<u64>>,
+    /// `None` if nothing is pending, or something always has been.
+    pub whole: Option<Whole>,
+}
+
+/// The last state without a pending path. Each later state carries it, so it outlives the retention window.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct Whole {
+    /// The directory equaled it until this time.
+    pub time_ms: u64,
+    /// The paths that have changed since, as they were then.
+    entries: BTreeMap<Name, Option<Entry>>,
 }
 
 impl Cut {
@@ -63,10 +86,17 @@ impl Cut {
 
 impl Catalog {
     pub fn apply(&mut self, cut: &Cut) {
+        let adds_pending = cut.changes.iter().any(|change| matches!(change, Change::Pending(_)));
+        if adds_pending && self.pending.is_empty() && self.cuts > 0 {
+            self.change(Change::WholeAt(cut.since_ms.max(self.time_ms)));
+        }
         self.cuts += 1;
         self.time_ms = cut.time_ms;
         for change in &cut.changes {
             self.change(change.clone());
+        }
+        if self.pending.is_empty() {
+            self.whole = None;
         }
     }
 
@@ -76,21 +106,68 @@ impl Catalog {
                 // The removals of a folder's files come late, and must not be needed for a state that can exist.
                 if entry.content.kind() != Kind::Directory {
                     for below in Vec::from_iter(name.below(&self.entries).map(|(name, _)| name.clone())) {
-                        self.entries.remove(&below);
+                        self.set(below, None);
                     }
                 }
                 self.pending.remove(&name);
-                self.entries.insert(name, entry);
+                self.set(name, Some(entry));
             }
             Change::Remove(name) => {
                 self.pending.remove(&name);
-                self.entries.remove(&name);
+                for below in Vec::from_iter(name.below(&self.lost).map(|(name, _)| name.clone())) {
+                    self.lost.remove(&below);
+                }
+                self.set(name, None);
             }
             Change::Pending(name) => _ = self.pending.insert(name),
             Change::DeleteDatabase(name, time_ms) => _ = self.deleted_databases.insert(name, time_ms),
             Change::ForgetDeletion(name) => _ = self.deleted_databases.remove(&name),
             Change::Retention(window) => self.retention_ms = window,
+            Change::Torn(name) => _ = self.torn.insert(name),
+            Change::Lost(name, whole_ms) => _ = self.lost.insert(name, whole_ms),
+            Change::DismissLosses => {
+                self.torn.retain(|name| self.pending.contains(name));
+                self.lost.clear();
+            }
+            Change::WholeAt(time_ms) => self.whole = Some(Whole { time_ms, ..Whole::default() }),
+            Change::WholeEntry(name, entry) => _ = self.whole.get_or_insert_default().entries.insert(name, entry),
         }
+    }
+
+    fn set(&mut self, name: Name, entry: Option<Entry>) {
+        let before = match &entry {
+            Some(entry) => self.entries.insert(name.clone(), entry.clone()),
+            None => self.entries.remove(&name),
+        };
+        // A new owner or time does not bring back what was lost.
+        let keeps_content = before.as_ref().zip(entry.as_ref()).is_some_and(|(old, new)| old.content == new.content);
+        if !(keeps_content && self.lost.contains_key(&name)) {
+            self.lost.remove(&name);
+            self.torn.remove(&name);
+        }
+        if let Some(whole) = &mut self.whole {
+            let then = whole.entries.remove(&name).unwrap_or(before);
+            if then != entry {
+                whole.entries.insert(name, then);
+            }
+        }
+    }
+
+    /// `None` unless a path is pending.
+    pub fn last_whole_state(&self) -> Option<Self> {
+        let Whole { time_ms, entries } = self.whole.clone()?;
+        let mut past = Self { time_ms, pending: BTreeSet::new(), whole: None, ..self.clone() };
+        for (name, entry) in entries {
+            past.set(name, entry);
+        }
+        past.lost.retain(|_, whole_ms| *whole_ms != Some(time_ms));
+        past.deleted_databases.retain(|_, deleted_ms| *deleted_ms <= time_ms);
+        Some(past)
+    }
+
+    /// The time of the last state before the pending paths, or else before the latest loss.
+    pub fn whole_time_ms(&self) -> Option<u64> {
+        self.whole.as_ref().map(|whole| whole.time_ms).or_else(|| self.lost.values().copied().max().flatten())
     }
 
     pub fn has(&self, name: &Name) -> bool {
@@ -102,16 +179,32 @@ impl Catalog {
         self.entries.get(name).map_or(Change::Remove(name.clone()), |entry| Change::Put(name.clone(), entry.clone()))
     }
 
+    /// With those of the last whole state.
+    pub fn chunks(&self) -> impl Iterator<Item = &Chunk> {
+        let earlier = self.whole.iter().flat_map(|whole| whole.entries.values().flatten());
+        self.entries.values().chain(earlier).flat_map(|entry| entry.content.chunks())
+    }
+
     pub fn chunk_ids(&self) -> impl Iterator<Item = ChunkId> {
-        self.entries.values().flat_map(|entry| entry.content.chunks()).map(|chunk| chunk.id)
+        self.chunks().map(|chunk| chunk.id)
+    }
+
+    /// The changes that say what the entries lack. They must follow the entries.
+    pub fn marks(&self) -> impl Iterator<Item = Change> {
+        let pending = self.pending.iter().cloned().map(Change::Pending);
+        let lost = self.lost.iter().map(|(name, whole_ms)| Change::Lost(name.clone(), *whole_ms));
+        pending.chain(self.torn.iter().cloned().map(Change::Torn)).chain(lost)
     }
 
     /// The changes that build it from nothing.
     pub fn changes(&self) -> impl Iterator<Item = Change> {
         let entries = self.entries.iter().map(|(name, entry)| Change::Put(name.clone(), entry.clone()));
-        let pending = self.pending.iter().cloned().map(Change::Pending);
         let deleted =
             self.deleted_databases.iter().map(|(name, time_ms)| Change::DeleteDatabase(name.clone(), *time_ms));
-        entries.chain(pending).chain(deleted).chain([Change::Retention(self.retention_ms)])
+        let whole = self.whole.iter().flat_map(|whole| {
+            let entries = whole.entries.iter().map(|(name, entry)| Change::WholeEntry(name.clone(), entry.clone()));
+            std::iter::once(Change::WholeAt(whole.time_ms)).chain(entries)
+        });
+        entries.chain(self.marks()).chain(deleted).chain([Change::Retention(self.retention_ms)]).chain(whole)
     }
 }

@@ -11,6 +11,8 @@ pub(crate) const INLINE_BYTES_MAX: u64 = 256;
 /// A shorter last chunk is uploaded again with what follows it.
 const TAIL_BYTES_MIN: u64 = 64 << 10;
 
+pub(crate) type Hash = [u8; 16];
+
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Attributes {
     /// Without the file type.
@@ -22,7 +24,10 @@ pub(crate) struct Attributes {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Chunk {
+    /// The hash of the stored bytes. It differs from `hash` if they are compressed.
     pub id: ChunkId,
+    /// The hash and the length of the file's bytes.
+    pub hash: Hash,
     pub bytes: u32,
 }
 
@@ -88,13 +93,17 @@ impl Pinned for Vec<u8> {
     }
 }
 
-pub(crate) fn hash(bytes: &[u8]) -> [u8; 16] {
-    *blake3::hash(bytes).as_bytes().first_chunk().expect("a hash has 32 bytes")
+pub(crate) fn hash(bytes: &[u8]) -> Hash {
+    shorten(blake3::hash(bytes))
+}
+
+pub(crate) fn shorten(hash: blake3::Hash) -> Hash {
+    *hash.as_bytes().first_chunk().expect("a hash has 32 bytes")
 }
 
 impl Chunk {
-    pub fn of(bytes: &[u8]) -> Self {
-        Self { id: hash(bytes), bytes: bytes.len() as u32 }
+    pub fn is_compressed(&self) -> bool {
+        self.id != self.hash
     }
 }
 
@@ -159,7 +168,10 @@ mod tests {
             let before = Vec::from_iter(ranges(&chunks));
             let after = divide(&chunks, file_bytes);
             uploaded += after.iter().filter(|it| !before.contains(it)).map(|it| it.end - it.start).sum::<u64>();
-            chunks = after.iter().map(|it| Chunk { id: [0; 16], bytes: (it.end - it.start) as u32 }).collect();
+            chunks = after
+                .iter()
+                .map(|it| Chunk { id: [0; 16], hash: [0; 16], bytes: (it.end - it.start) as u32 })
+                .collect();
             assert_eq!(Vec::from_iter(ranges(&chunks)), after);
             assert_eq!(after.last().unwrap().end, file_bytes);
             assert_eq!(divide(&chunks, file_bytes), after);

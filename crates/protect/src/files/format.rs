@@ -10,7 +10,8 @@ use highwater_sqlite::capture::CatalogStream;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-const VERSION: u16 = 1;
+/// Version 1 lacks the changes from [`CHANGE_TORN`] on, and compressed chunks.
+const VERSION: u16 = 2;
 /// The magic, the version and the payload's length.
 const HEADER_BYTES: usize = 14;
 const CHECKSUM_BYTES: usize = 4;
@@ -31,11 +32,18 @@ const CHANGE_PENDING: u8 = 3;
 const CHANGE_DELETE_DATABASE: u8 = 4;
 const CHANGE_FORGET_DELETION: u8 = 5;
 const CHANGE_RETENTION: u8 = 6;
+const CHANGE_TORN: u8 = 7;
+const CHANGE_LOST: u8 = 8;
+const CHANGE_DISMISS_LOSSES: u8 = 9;
+const CHANGE_WHOLE_AT: u8 = 10;
+const CHANGE_WHOLE_ENTRY: u8 = 11;
 
 const CONTENT_DIRECTORY: u8 = 1;
 const CONTENT_LINK: u8 = 2;
 const CONTENT_INLINE: u8 = 3;
 const CONTENT_CHUNKS: u8 = 4;
+/// Set in the length of a compressed chunk, which is followed by the hash of its contents.
+const CHUNK_COMPRESSED: u32 = 1 << 31;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Frame {
@@ -108,7 +116,7 @@ impl Frame {
         let mut frame = Reader::new(bytes.clone());
         let (magic, version, length) = (frame.array()?, frame.u16()?, frame.u32()? as usize);
         require(magic == CatalogStream::MAGIC, "magic")?;
-        if version != VERSION {
+        if !(1..=VERSION).contains(&version) {
             return Err(DecodeError::Version(version));
         }
         require(length <= PAYLOAD_BYTES_MAX, "length")?;
@@ -145,14 +153,14 @@ impl Frame {
     }
 }
 
-/// For fuzzing: whatever decodes as a frame or as a payload must encode to the same bytes.
+/// For fuzzing: whatever decodes as a frame or as a payload must encode to the same payload.
 /// # Panics
 /// If it does not.
 #[doc(hidden)]
 pub fn check_decoding(data: &[u8]) {
     let data = Bytes::copy_from_slice(&data[..data.len().min(PAYLOAD_BYTES_MAX)]);
     if let Ok(Some((frame, length))) = Frame::decode(&data) {
-        assert_eq!(frame.encode(), data[..length]);
+        assert_eq!(frame.encode()[HEADER_BYTES..], data[HEADER_BYTES..length]);
     }
     if let Ok(frame) = Frame::decode_payload(data.clone()) {
         assert!(frame.encode()[HEADER_BYTES..].starts_with(&data));
@@ -187,6 +195,10 @@ fn require(is_valid: bool, field: &'static str) -> Decoded<()> {
     if is_valid { Ok(()) } else { Err(DecodeError::Invalid(field)) }
 }
 
+fn put_ms(writer: &mut Writer, ms: u64) {
+    writer.u64(ms);
+}
+
 fn put_change(writer: &mut Writer, change: &Change) {
     match change {
         Change::Put(name, entry) => put_entry(writer.u8(CHANGE_PUT).bytes(name.bytes()), entry),
@@ -196,7 +208,14 @@ fn put_change(writer: &mut Writer, change: &Change) {
             _ = writer.u8(CHANGE_DELETE_DATABASE).bytes(name.bytes()).u64(*time_ms)
         }
         Change::ForgetDeletion(name) => _ = writer.u8(CHANGE_FORGET_DELETION).bytes(name.bytes()),
-        Change::Retention(window) => _ = writer.u8(CHANGE_RETENTION).option(*window, |writer, ms| _ = writer.u64(ms)),
+        Change::Retention(window) => _ = writer.u8(CHANGE_RETENTION).option(*window, put_ms),
+        Change::Torn(name) => _ = writer.u8(CHANGE_TORN).bytes(name.bytes()),
+        Change::Lost(name, whole_ms) => _ = writer.u8(CHANGE_LOST).bytes(name.bytes()).option(*whole_ms, put_ms),
+        Change::DismissLosses => _ = writer.u8(CHANGE_DISMISS_LOSSES),
+        Change::WholeAt(time_ms) => _ = writer.u8(CHANGE_WHOLE_AT).u64(*time_ms),
+        Change::WholeEntry(name, entry) => {
+            writer.u8(CHANGE_WHOLE_ENTRY).bytes(name.bytes()).option(entry.as_ref(), put_entry);
+        }
     }
 }
 
@@ -209,7 +228,11 @@ pub(crate) fn put_entry(writer: &mut Writer, Entry { attributes, content }: &Ent
         Content::Chunks(chunks) => {
             writer.u8(CONTENT_CHUNKS).u32(chunks.len() as u32);
             for chunk in chunks.iter() {
-                writer.raw(&chunk.id).u32(chunk.bytes);
+                if chunk.is_compressed() {
+                    writer.raw(&chunk.id).u32(chunk.bytes | CHUNK_COMPRESSED).raw(&chunk.hash);
+                } else {
+                    writer.raw(&chunk.id).u32(chunk.bytes);
+                }
             }
         }
     }
@@ -237,6 +260,11 @@ fn take_change(reader: &mut Reader) -> Decoded<Change> {
         CHANGE_DELETE_DATABASE => Change::DeleteDatabase(take_name(reader)?, reader.u64()?),
         CHANGE_FORGET_DELETION => Change::ForgetDeletion(take_name(reader)?),
         CHANGE_RETENTION => Change::Retention(reader.option(Reader::u64)?),
+        CHANGE_TORN => Change::Torn(take_name(reader)?),
+        CHANGE_LOST => Change::Lost(take_name(reader)?, reader.option(Reader::u64)?),
+        CHANGE_DISMISS_LOSSES => Change::DismissLosses,
+        CHANGE_WHOLE_AT => Change::WholeAt(reader.u64()?),
+        CHANGE_WHOLE_ENTRY => Change::WholeEntry(take_name(reader)?, reader.option(take_entry)?),
         _ => return Err(DecodeError::Invalid("change")),
     })
 }
@@ -254,7 +282,10 @@ fn take_entry(reader: &mut Reader) -> Decoded<Entry> {
 }
 
 fn take_chunk(reader: &mut Reader) -> Decoded<Chunk> {
-    let chunk = Chunk { id: reader.array()?, bytes: reader.u32()? };
+    let (id, length) = (reader.array()?, reader.u32()?);
+    let is_compressed = length & CHUNK_COMPRESSED != 0;
+    let chunk = Chunk { id, hash: if is_compressed { reader.array()? } else { id }, bytes: length & !CHUNK_COMPRESSED };
+    require(chunk.is_compressed() == is_compressed, "chunk hash")?;
     require((1..=CHUNK_BYTES_MAX).contains(&chunk.bytes.into()), "chunk length")?;
     Ok(chunk)
 }

@@ -13,6 +13,7 @@ mod cut;
 mod entry;
 mod format;
 mod local;
+mod losses;
 mod name;
 mod opening;
 mod reconcile;
@@ -26,6 +27,7 @@ mod tests;
 
 pub use format::check_decoding;
 pub use local::folder::Status;
+pub use losses::whole_state_advice;
 pub use stored::{Contents, Report, Revision, Stored, Takeover, is_catalog};
 
 pub(crate) use local::disk::Disk;

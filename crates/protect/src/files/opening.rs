@@ -248,7 +248,7 @@ impl Opening {
         if replay.catalog.cuts != cuts && !matches!(self.origin, Origin::Adopted | Origin::Unknown) {
             self.origin = Origin::Outdated;
         }
-        writer.stored.locked().extend(replay.catalog.chunk_ids());
+        writer.rely_on(&replay.catalog);
         let writer = writer.persisting(&self.options, self.barrier.activity.clone())?;
         self.barrier.writer.get_or_init(|| Arc::new(writer));
         self.set_replay(replay);

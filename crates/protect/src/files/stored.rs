@@ -7,8 +7,9 @@ use super::local::folder::{Record, Status};
 use super::local::index::Index;
 use super::local::install::Install;
 use super::local::plan::Finding;
+use super::losses;
 use super::name::Name;
-use super::store::reader::{Store, is_damage};
+use super::store::reader::{Past, Store, is_damage};
 use super::store::transfer;
 use super::store::writer::Writer;
 use super::survey::Survey;
@@ -61,6 +62,10 @@ pub struct Contents {
     pub time_ms: u64,
     /// The point-in-time window. `None` keeps all history.
     pub retention_ms: Option<u64>,
+    /// The paths that are torn, or whose upload was lost with its machine, and what each lacks.
+    pub incomplete: BTreeMap<String, String>,
+    /// If a path is pending or incomplete, the time of the last whole state.
+    pub whole_time_ms: Option<u64>,
 }
 
 /// The paths that one cut has changed.
@@ -85,6 +90,10 @@ pub struct Report {
     pub pending: Vec<String>,
     /// What is wrong with others.
     pub problems: BTreeMap<String, String>,
+    /// The paths that are torn, or whose upload was lost with its machine, and what each lacks.
+    pub incomplete: BTreeMap<String, String>,
+    /// If a path is pending or incomplete, the time of the last whole state.
+    pub whole_time_ms: Option<u64>,
 }
 
 fn parse_all(names: &[&str]) -> BTreeSet<Name> {
@@ -106,7 +115,8 @@ impl Stored {
 
     /// An earlier state, and the time to which its databases must be restored. `None` if no files were protected then.
     pub fn at(&self, time_ms: u64) -> Result<Option<(Self, u64)>, Error> {
-        let Some(past) = self.store.load_at(time_ms)? else { return Ok(None) };
+        let whole = Past::whole_state_of(&self.catalog, time_ms);
+        let Some(past) = (if whole.is_some() { whole } else { self.store.load_at(time_ms)? }) else { return Ok(None) };
         let stored =
             Self { store: self.store.clone(), options: self.options.clone(), catalog: past.catalog, offset: None };
         Ok(Some((stored, past.time_ms)))
@@ -135,6 +145,8 @@ impl Stored {
             deleted_databases: deleted_databases.keys().map(Name::to_string).collect(),
             time_ms: *time_ms,
             retention_ms: *retention_ms,
+            incomplete: losses::describe_all(&self.catalog),
+            whole_time_ms: self.catalog.whole_time_ms(),
         }
     }
 
@@ -183,8 +195,11 @@ impl Stored {
         let mut report = Report {
             paths: self.catalog.entries.keys().filter(|name| is_wanted(name)).count(),
             pending: self.catalog.pending.iter().filter(|name| is_wanted(name)).map(Name::to_string).collect(),
+            incomplete: losses::describe_all(&self.catalog),
+            whole_time_ms: self.catalog.whole_time_ms(),
             ..Report::default()
         };
+        report.incomplete.retain(|name, _| Path::new(name).starts_with(only));
         if report.paths == 0 {
             return Ok(report);
         }
@@ -225,8 +240,8 @@ impl Stored {
 
     /// Reads every chunk. With a `root`, it also compares that directory, except for these `databases`.
     pub fn verify(&self, root: Option<&Path>, databases: &[&str]) -> Result<Report, Error> {
-        let Contents { paths, pending, .. } = self.contents();
-        let mut report = Report { paths, pending, ..Report::default() };
+        let Contents { paths, pending, incomplete, whole_time_ms, .. } = self.contents();
+        let mut report = Report { paths, pending, incomplete, whole_time_ms, ..Report::default() };
         if let Some(root) = root {
             let Record { excluded, logs, .. } = Record::of(root).unwrap_or_default();
             let disk = Disk { root: root.to_owned(), excluded, ..Disk::default() };
@@ -252,7 +267,7 @@ impl Stored {
                 .problems
                 .extend(survey.scan.unreadable.iter().map(|it| (it.to_string(), "it cannot be read".to_owned())));
         }
-        let lost = self.for_each_chunk("verifying files", |chunk| match self.store.chunk(chunk.id) {
+        let lost = self.for_each_chunk("verifying files", |chunk| match self.store.contents(&chunk) {
             Err(error) if is_damage(&error) => Ok(Some(chunk.id)),
             read => read.map(|_| None),
         })?;
@@ -277,9 +292,14 @@ impl Stored {
         let writer = Writer::claim(store.clone(), random(), Claim::default(), None)?;
         require_new()?;
         let lease = writer.lease();
-        self.for_each_chunk("copying files", |chunk| writer.put(&lease, &self.store.chunk(chunk.id)?))?;
-        writer
-            .append(&[cut_of(self.catalog.changes().filter(|it| !matches!(it, Change::DeleteDatabase(..))).collect())])
+        self.for_each_chunk("copying files", |chunk| writer.put(&lease, chunk.id, &self.store.chunk(chunk.id)?))?;
+        // The new URL has no earlier state.
+        let changes = self.catalog.changes().filter_map(|change| match change {
+            Change::DeleteDatabase(..) | Change::WholeAt(_) | Change::WholeEntry(..) => None,
+            Change::Lost(name, _) => Some(Change::Lost(name, None)),
+            change => Some(change),
+        });
+        writer.append(&[cut_of(changes.collect())])
     }
 
     /// What takes this state back to `past`. The databases that were `created_later` count as deleted.
@@ -289,7 +309,7 @@ impl Stored {
         let removed = now.entries.keys().chain(&now.pending).filter(|name| !past.has(name));
         let mut changes = Vec::from_iter(BTreeSet::from_iter(removed).into_iter().cloned().map(Change::Remove));
         for (name, entry) in &past.entries {
-            if now.entries.get(name) != Some(entry) {
+            if now.entries.get(name) != Some(entry) || (now.pending.contains(name) && !past.pending.contains(name)) {
                 changes.push(Change::Put(name.clone(), entry.clone()));
             }
         }
@@ -358,8 +378,14 @@ impl Takeover {
     pub fn roll_back(self, time_ms: u64, created_later: &[&str]) -> Result<usize, Error> {
         // Read again, because the writer may have collected that state before it was fenced.
         let Some((past, _)) = self.current.at(time_ms)? else { return Ok(0) };
-        let changes = self.current.changes_back_to(&past, created_later);
+        let mut changes = self.current.changes_back_to(&past, created_later);
         let count = changes.len();
+        // A version that was torn or outdated then must not pass for a good one now.
+        let has_later_version = |name| !past.catalog.entries.contains_key(name) && self.current.catalog.has(name);
+        let marks = Vec::from_iter(past.catalog.marks());
+        changes.push(Change::DismissLosses);
+        changes
+            .extend(marks.iter().filter(|it| !matches!(it, Change::Pending(name) if has_later_version(name))).cloned());
         self.writer.append(&[cut_of(changes)])?;
         Ok(count)
     }

@@ -1,6 +1,6 @@
 //! Reads the paths that the catalog covers. It follows no symbolic link.
 
-use crate::files::entry::{Attributes, Chunk, Content, Kind, Pinned, Stamp, Stat, ranges};
+use crate::files::entry::{Attributes, Content, Kind, Pinned, Stamp, Stat, hash, ranges};
 use crate::files::name::{Name, TEMPORARY_PREFIX};
 use crate::tree::classify::{CAPTURE_SUFFIX, bound_by, captured_by, is_captures_name, is_gone};
 use crate::tree::exclude::is_excluded;
@@ -152,7 +152,7 @@ impl Disk {
             Content::Chunks(chunks) => {
                 let (_, pin) = self.pin(name)?;
                 for (range, chunk) in ranges(chunks).zip(chunks.iter()) {
-                    if Chunk::of(&pin.read(range)?) != *chunk {
+                    if hash(&pin.read(range)?) != chunk.hash {
                         return Ok(false);
                     }
                 }

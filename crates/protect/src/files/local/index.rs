@@ -1,6 +1,6 @@
 //! Remembers which local files are known to be stored, so that a restart reads none of them. It is only a cache.
 
-use crate::files::entry::{Entry, Stamp, hash};
+use crate::files::entry::{Entry, Hash, Stamp, hash};
 use crate::files::format::put_entry;
 use crate::files::name::Name;
 use highwater_base::codec::Writer;
@@ -10,8 +10,6 @@ use std::collections::HashMap;
 const WRITEBACK_MS: u64 = 600_000;
 /// Is hashed into the checksum, so that an index of another version is ignored.
 const VERSION: &[u8] = b"highwater index 1";
-
-type Hash = [u8; 16];
 
 #[derive(Debug, Default)]
 pub(crate) struct Index {

@@ -5,11 +5,12 @@ use crate::files::entry::{Attributes, Chunk, Content, Entry, Kind, ranges};
 use crate::files::name::{Name, TEMPORARY_PREFIX};
 use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::transfer;
+use bytes::Bytes;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Event, Options};
 use rustix::fs::{AtFlags, CWD, RenameFlags, Timespec, Timestamps, UTIME_OMIT, renameat_with, utimensat};
 use rustix::io::Errno;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsStr;
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind};
@@ -39,6 +40,38 @@ struct Download<'a> {
     entry: &'a Entry,
     number: usize,
     unwritten: AtomicUsize,
+}
+
+/// Bytes that are fetched once, and each file and offset that has them.
+struct Part<'a> {
+    source: Source<'a>,
+    places: Vec<(&'a Download<'a>, u64)>,
+}
+
+enum Source<'a> {
+    Chunk(&'a Chunk),
+    Inline(&'a [u8]),
+}
+
+/// Each part follows its size. They are in the order of the files, so that few files are unfinished at a time.
+fn distinct_parts<'a>(files: &'a [Download<'a>]) -> Vec<(u64, Part<'a>)> {
+    let mut parts = Vec::new();
+    let mut positions = HashMap::new();
+    for file in files {
+        let chunks = file.entry.content.chunks();
+        for (range, chunk) in ranges(chunks).zip(chunks) {
+            let position = *positions.entry(chunk.hash).or_insert(parts.len());
+            if position == parts.len() {
+                parts.push((chunk.bytes.into(), Part { source: Source::Chunk(chunk), places: Vec::new() }));
+            }
+            parts[position].1.places.push((file, range.start));
+        }
+        if chunks.is_empty() {
+            let bytes = if let Content::Inline(bytes) = &file.entry.content { &bytes[..] } else { &[] };
+            parts.push((0, Part { source: Source::Inline(bytes), places: vec![(file, 0)] }));
+        }
+    }
+    parts
 }
 
 impl<'a> Install<'a> {
@@ -125,32 +158,37 @@ impl<'a> Install<'a> {
             number,
             unwritten: entry.content.chunks().len().max(1).into(),
         }));
-        let mut parts = Vec::new();
-        for file in &files {
-            let chunks = file.entry.content.chunks();
-            parts.extend(
-                ranges(chunks).zip(chunks).map(|(at, chunk)| (chunk.bytes.into(), (file, at.start, Some(*chunk)))),
-            );
-            parts.extend(chunks.is_empty().then_some((0, (file, 0, None))));
-        }
-        let (done, total) = (AtomicU64::new(0), parts.iter().map(|(bytes, _)| bytes).sum());
-        let result = transfer::for_each(store, parts, |(file, at, chunk): (&Download<'_>, u64, Option<Chunk>)| {
-            let written = match (chunk.map(|chunk| store.chunk(chunk.id)), &file.entry.content) {
-                (Some(Ok(bytes)), _) => self.write(file, at, &bytes),
-                (Some(Err(error)), _) if is_damage(&error) => Err(io::Error::other(error)),
-                (Some(Err(error)), _) => return Err(error),
-                (None, Content::Inline(bytes)) => self.write(file, at, bytes),
-                (None, _) => self.write(file, at, &[]),
+        let (done, total) = (AtomicU64::new(0), files.iter().map(|file| file.entry.content.bytes()).sum());
+        let result = transfer::for_each(store, distinct_parts(&files), |Part { source, places }| {
+            let fetched = match source {
+                Source::Chunk(chunk) => store.contents(chunk),
+                Source::Inline(bytes) => Ok(Bytes::copy_from_slice(bytes)),
             };
-            // The other files would fail too, after a download of each.
-            if let Err(error) = written.as_ref()
-                && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
-            {
-                return Err(io::Error::other(format!("cannot restore {} MiB of files: {error}", total >> 20)).into());
+            let bytes = match fetched {
+                Err(error) if is_damage(&error) => {
+                    for (file, _) in places {
+                        self.record(file.name, Err(io::Error::other(error.clone())));
+                    }
+                    return Ok(());
+                }
+                fetched => fetched?,
+            };
+            let length = bytes.len() as u64;
+            // A sparse file must not fill the disk.
+            let data = if bytes.iter().all(|byte| *byte == 0) { &[] } else { &bytes[..] };
+            for (file, at) in places {
+                let written = self.write(file, at, data);
+                // The other files would fail too, after a download of each.
+                if let Err(error) = &written
+                    && matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+                {
+                    return Err(
+                        io::Error::other(format!("cannot restore {} MiB of files: {error}", total >> 20)).into()
+                    );
+                }
+                self.record(file.name, written);
+                (options.report)(Event::Progress("restoring files", done.fetch_add(length, SeqCst) + length, total));
             }
-            self.record(file.name, written);
-            let bytes = chunk.map_or(0, |chunk| u64::from(chunk.bytes));
-            (options.report)(Event::Progress("restoring files", done.fetch_add(bytes, SeqCst) + bytes, total));
             Ok(())
         });
         for file in files.iter().filter(|file| result.is_err() || self.failures.locked().contains_key(file.name)) {
@@ -166,10 +204,7 @@ impl<'a> Install<'a> {
         let mut options = File::options();
         options.write(true).create(true).truncate(false).mode(0o600).custom_flags(libc::O_NOFOLLOW);
         let written = options.open(&temporary)?;
-        // A sparse file must not fill the disk.
-        if bytes.iter().any(|byte| *byte != 0) {
-            written.write_all_at(bytes, at)?;
-        }
+        written.write_all_at(bytes, at)?;
         let unwritten = file.unwritten.fetch_sub(1, SeqCst) - 1;
         if unwritten > 0 {
             return Ok(());

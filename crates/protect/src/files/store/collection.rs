@@ -38,9 +38,8 @@ pub(crate) fn audit(writer: &Writer, others: &HashSet<ChunkId>) -> Result<HashSe
     let found = writer.store.find_chunks(&asked)?;
     let (present, lost): (HashSet<_>, HashSet<_>) = asked.into_iter().partition(|id| found.contains(id));
     // The caller has the files of lost chunks read again.
-    let mut stored = writer.stored.locked();
-    stored.retain(|id| !lost.contains(id));
-    stored.extend(present);
+    writer.note_lost(&lost);
+    writer.stored.locked().extend(present);
     Ok(lost)
 }
 
@@ -151,9 +150,11 @@ fn add_later_cuts(writer: &Writer, replay: &mut Replay, needed: &mut HashSet<Chu
 fn store_image(writer: &Writer, lease: &Lease, catalog: &Catalog, offset: u64) -> Result<Image> {
     let mut chunks = Vec::new();
     for part in encode_image(catalog) {
+        let id = crate::files::entry::hash(&part);
         // An equal chunk of an earlier image may be the one that is damaged.
-        writer.stored.locked().remove(&crate::files::entry::hash(&part));
-        chunks.push(writer.put(lease, &part)?.id);
+        writer.stored.locked().remove(&id);
+        writer.put(lease, id, &part)?;
+        chunks.push(id);
     }
     Ok(Image { offset, claim: catalog.claim, cuts: catalog.cuts, time_ms: catalog.time_ms, chunks })
 }

@@ -4,6 +4,7 @@
 //! deletes what retention no longer needs.
 
 pub(crate) mod collection;
+mod compression;
 pub(crate) mod reader;
 pub(crate) mod transfer;
 pub(crate) mod writer;

@@ -1,8 +1,9 @@
 //! Reads the catalog as it is now, or as it was.
 
+use super::compression;
 use crate::error::{Error, Result};
 use crate::files::catalog::{Catalog, Cut};
-use crate::files::entry::hash;
+use crate::files::entry::{Chunk, hash};
 use crate::files::format::{Frame, Image, Manifest};
 use bytes::{Buf as _, Bytes};
 use highwater_base::codec::DecodeError;
@@ -34,6 +35,13 @@ pub(crate) struct Past {
     pub catalog: Catalog,
     /// The databases must be restored to this time. A later commit may name a file of the next cut.
     pub time_ms: u64,
+}
+
+impl Past {
+    /// The catalog's last whole state, if that has this time.
+    pub fn whole_state_of(catalog: &Catalog, time_ms: u64) -> Option<Self> {
+        catalog.last_whole_state().filter(|whole| whole.time_ms == time_ms).map(|catalog| Self { catalog, time_ms })
+    }
 }
 
 impl Store {
@@ -84,6 +92,13 @@ impl Store {
             Err(error) if error.kind() != Code::NotFound => Err(error.into()),
             _ => Err(self.damaged(format!("chunk {:032x} is missing or corrupt", u128::from_be_bytes(id)))),
         }
+    }
+
+    /// A part of a file.
+    pub fn contents(&self, chunk: &Chunk) -> Result<Bytes> {
+        let undecodable =
+            || self.damaged(format!("chunk {:032x} cannot be decompressed", u128::from_be_bytes(chunk.id)));
+        compression::expand(chunk, self.chunk(chunk.id)?).ok_or_else(undecodable)
     }
 
     /// At least those of `ids` that are stored. It reads no contents.
@@ -145,6 +160,9 @@ impl Store {
     pub fn load_at(&self, time_ms: u64) -> Result<Option<Past>> {
         self.with_manifest(|Manifest { oldest, latest, .. }| {
             if time_ms < oldest.time_ms {
+                if let Some(past) = Past::whole_state_of(&self.replay(oldest)?.catalog, time_ms) {
+                    return Ok(Some(past));
+                }
                 let text = format!(
                     "{} no longer has the files of that time; `highwater db history` shows what it has",
                     self.url()

@@ -4,7 +4,7 @@ use super::reader::Store;
 use super::writer::{Lease, Writer};
 use crate::error::Result;
 use crate::files::cut::{Read, Upload, Uploaded};
-use crate::files::entry::{Chunk, Content, INLINE_BYTES_MAX, Pinned as _, divide, ranges};
+use crate::files::entry::{Chunk, Content, INLINE_BYTES_MAX, Pinned as _, divide, hash, ranges};
 use crate::files::local::disk::Pin;
 use highwater_parallel::Jobs;
 use std::io;
@@ -36,7 +36,7 @@ pub(crate) fn upload(writer: &Writer, lease: &Lease, files: &[Upload<Pin>]) -> R
             }
         }
         match file.pin.read(part.range.clone()) {
-            Ok(bytes) => writer.put(lease, &bytes).map(Ok),
+            Ok(bytes) => writer.put_contents(lease, hash(&bytes), &bytes).map(Ok),
             Err(error) => Ok(Err(error)),
         }
     })?;
@@ -71,7 +71,7 @@ fn plan(file: &Upload<Pin>) -> Vec<Part> {
     let mut known = Vec::from_iter(ranges(previous).zip(previous));
     // A log that was emptied by its rotation may have grown past its old length.
     let is_same =
-        |(range, chunk): &(Range<u64>, &Chunk)| file.pin.read(range.clone()).is_ok_and(|it| Chunk::of(&it) == **chunk);
+        |(range, chunk): &(Range<u64>, &Chunk)| file.pin.read(range.clone()).is_ok_and(|it| hash(&it) == chunk.hash);
     if file.read != Read::Ends || !known.first().into_iter().chain(known.last()).all(is_same) {
         known.clear();
     }

@@ -1,9 +1,10 @@
 //! Claims a catalog's stream, appends cuts, and stores chunks.
 
+use super::compression::compress;
 use super::reader::Store;
 use crate::error::{Error, Result};
-use crate::files::catalog::{Claim, Cut, WriterId};
-use crate::files::entry::Chunk;
+use crate::files::catalog::{Catalog, Claim, Cut, WriterId};
+use crate::files::entry::{Chunk, Hash, hash};
 use crate::files::format::{Frame, Manifest, PART_BYTES, encode_cut};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Digest, Lock as _, Offset};
@@ -12,7 +13,7 @@ use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{Answer, Append, Key, Outcome, ProducerRejection, Rejection, Written};
 use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID};
 use highwater_sqlite::capture::{CatalogStream, Deadline, Options};
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -60,6 +61,8 @@ pub(crate) struct Writer {
     is_in_doubt: AtomicBool,
     /// The chunks that need no upload.
     pub stored: Mutex<HashSet<ChunkId>>,
+    /// The IDs of the compressed and the lost chunks, by the hash of their contents.
+    ids: Mutex<HashMap<Hash, ChunkId>>,
     leases: Mutex<Vec<Weak<Lease>>>,
     /// Without it, a request fails after the options' timeout.
     activity: Option<Arc<Activity>>,
@@ -85,6 +88,7 @@ impl Writer {
                         publication: RwLock::default(),
                         is_in_doubt: AtomicBool::new(false),
                         stored: Mutex::default(),
+                        ids: Mutex::default(),
                         leases: Mutex::default(),
                         activity: None,
                     });
@@ -195,12 +199,40 @@ impl Writer {
         self.stored.locked().contains(&id)
     }
 
-    pub fn put(&self, lease: &Lease, bytes: &[u8]) -> Result<Chunk> {
-        let chunk = Chunk::of(bytes);
-        let is_stored = self.keep(lease, chunk.id);
-        self.persist(|| if is_stored { Ok(()) } else { self.put_once(chunk.id, bytes) })?;
-        lease.bytes.fetch_add(chunk.bytes.into(), SeqCst);
-        Ok(chunk)
+    /// Notes that the chunks of this catalog need no upload.
+    pub fn rely_on(&self, catalog: &Catalog) {
+        self.stored.locked().extend(catalog.chunk_ids());
+        self.ids.locked().extend(catalog.chunks().filter(|it| it.is_compressed()).map(|it| (it.hash, it.id)));
+    }
+
+    /// Has these chunks uploaded again. An uncompressed one stays so, because earlier states name it by its ID.
+    pub fn note_lost(&self, lost: &HashSet<ChunkId>) {
+        self.stored.locked().retain(|id| !lost.contains(id));
+        self.ids.locked().extend(lost.iter().map(|id| (*id, *id)));
+    }
+
+    /// The chunk that has these contents. A collection may drop it unless it is [kept](Self::keep).
+    pub fn find(&self, hash: Hash) -> Option<ChunkId> {
+        let id = self.ids.locked().get(&hash).copied().unwrap_or(hash);
+        self.stored.locked().contains(&id).then_some(id)
+    }
+
+    /// Stores a part of a file, whose hash is `contents`.
+    pub fn put_contents(&self, lease: &Lease, contents: Hash, bytes: &[u8]) -> Result<Chunk> {
+        let was_uncompressed = self.ids.locked().get(&contents) == Some(&contents);
+        let compressed = if was_uncompressed { None } else { compress(bytes) };
+        let id = compressed.as_deref().map_or(contents, hash);
+        self.put(lease, id, compressed.as_deref().unwrap_or(bytes))?;
+        if id != contents {
+            self.ids.locked().insert(contents, id);
+        }
+        Ok(Chunk { id, hash: contents, bytes: bytes.len() as u32 })
+    }
+
+    /// Stores bytes as they are. `id` is their hash.
+    pub fn put(&self, lease: &Lease, id: ChunkId, bytes: &[u8]) -> Result<()> {
+        let is_stored = self.keep(lease, id);
+        self.persist(|| if is_stored { Ok(()) } else { self.put_once(id, bytes) })
     }
 
     fn put_once(&self, id: ChunkId, bytes: &[u8]) -> Result<()> {
@@ -248,6 +280,7 @@ impl Writer {
                 kept.extend(lease.ids.locked().iter());
             }
         }
+        self.ids.locked().retain(|_, id| kept.contains(id));
         let mut stored = self.stored.locked();
         stored.retain(|id| kept.contains(id) || active(Bug::FilesReuseCollected));
         let mut chunks = Vec::from_iter(stored.intersection(&kept).copied());

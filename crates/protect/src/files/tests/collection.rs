@@ -3,7 +3,7 @@
 use super::program::name;
 use crate::error::Result;
 use crate::files::catalog::{Catalog, Change, Claim, Cut};
-use crate::files::entry::{Attributes, Chunk, Content, Entry};
+use crate::files::entry::{Attributes, Chunk, Content, Entry, hash};
 use crate::files::local::install::Install;
 use crate::files::store::collection::{Collection, Folded};
 use crate::files::store::reader::{Store, is_damage};
@@ -46,7 +46,7 @@ struct Process {
 impl Process {
     fn start(bucket: &Arc<MemoryStore>) -> Result<Self> {
         let writer = Writer::claim(open(bucket)?, bucket.draw(), Claim::default(), None)?;
-        writer.stored.locked().extend(writer.store.load()?.catalog.chunk_ids());
+        writer.rely_on(&writer.store.load()?.catalog);
         Ok(Self { writer, uploads: Vec::new(), folded: None, collection: None })
     }
 }
@@ -74,7 +74,9 @@ fn simulate(seed: u64) -> Result<()> {
         match (bucket.below(16), collection.is_some()) {
             (0..=4, _) => {
                 let lease = writer.lease();
-                uploads.push((lease.clone(), writer.put(&lease, &[bucket.below(8) as u8])?));
+                // The longer ones are compressed.
+                let bytes = vec![1; 1 << bucket.below(8)];
+                uploads.push((lease.clone(), writer.put_contents(&lease, hash(&bytes), &bytes)?));
             }
             (5..=10, _) if !uploads.is_empty() => {
                 let (_lease, chunk) = uploads.remove(0);
@@ -98,7 +100,7 @@ fn simulate(seed: u64) -> Result<()> {
         for time_ms in [now_ms, (now_ms - WINDOW_MS).max(WINDOW_MS)] {
             let restored = reader.load_at(time_ms)?.map(|past| past.catalog).unwrap_or_default();
             assert_eq!(restored.entries, states[&time_ms], "seed {seed}");
-            restored.chunk_ids().try_for_each(|id| reader.chunk(id).map(drop))?;
+            restored.chunks().try_for_each(|chunk| reader.contents(chunk).map(drop))?;
         }
     }
     let writer = Process::start(&bucket)?.writer;
@@ -128,7 +130,7 @@ fn finds_the_removal_of_each_rule_of_a_collection() {
 fn chunks_outlive_the_loss_of_their_snapshot() {
     let bucket = new_bucket(1);
     let writer = Process::start(&bucket).unwrap().writer;
-    let chunk = writer.put(&writer.lease(), b"kept").unwrap();
+    let chunk = writer.put_contents(&writer.lease(), hash(b"kept"), b"kept").unwrap();
     writer.append(&[put(0, chunk, 1)]).unwrap();
     Collection::prepare(&writer, 0, 2).unwrap().publish(&writer).unwrap();
     let catalog = writer.store.load().unwrap().catalog;
@@ -140,6 +142,32 @@ fn chunks_outlive_the_loss_of_their_snapshot() {
     let reader = open(&bucket).unwrap();
     assert_eq!(reader.load().unwrap().catalog.entries, catalog.entries);
     assert_eq!(reader.chunk(chunk.id).unwrap(), "kept");
+}
+
+#[test]
+fn the_last_whole_state_outlives_the_window_until_there_is_a_newer_one() {
+    let bucket = new_bucket(1);
+    let write_and_collect = |time_ms: u64, mark: Option<Change>| {
+        let (writer, bytes) = (Process::start(&bucket).unwrap().writer, [time_ms as u8]);
+        let mut cut = put(0, writer.put_contents(&writer.lease(), hash(&bytes), &bytes).unwrap(), time_ms);
+        cut.since_ms -= 1;
+        cut.changes.extend(mark);
+        writer.append(&[cut]).unwrap();
+        Collection::prepare(&writer, time_ms + 1, time_ms).unwrap().publish(&writer).unwrap();
+        open(&bucket).unwrap()
+    };
+    let whole = write_and_collect(10, None).load().unwrap().catalog;
+    write_and_collect(20, Some(Change::Pending(name("large"))));
+    let reader = write_and_collect(30, None);
+    assert_eq!(reader.load().unwrap().catalog.whole_time_ms(), Some(19));
+    let past = reader.load_at(19).unwrap().unwrap().catalog;
+    assert_eq!((&past.entries, past.pending.len()), (&whole.entries, 0));
+    assert_eq!(reader.contents(past.chunks().next().unwrap()).unwrap()[..], [10]);
+    assert!(reader.load_at(25).is_err());
+    assert_eq!(count_chunks(&bucket), 3, "two versions and the image");
+
+    assert!(write_and_collect(40, Some(Change::Remove(name("large")))).load_at(19).is_err());
+    assert_eq!(count_chunks(&bucket), 2);
 }
 
 #[test]

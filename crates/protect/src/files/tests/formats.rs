@@ -17,13 +17,13 @@ fn entry(content: Content) -> Entry {
 }
 
 #[test]
-fn frames_of_version_1_are_read_and_written_unchanged() {
+fn frames_of_version_1_are_read_unchanged() {
     let claim = Claim { epoch: 2, writer: 7 };
     let changes = vec![
         Change::Put(name("a"), entry(Content::Directory)),
         Change::Put(name("a/l"), entry(Content::Link(b"../t"[..].into()))),
         Change::Put(name("a/i"), entry(Content::Inline(b"key"[..].into()))),
-        Change::Put(name("a/c"), entry(Content::Chunks([Chunk { id: [9; 16], bytes: 300 }].into()))),
+        Change::Put(name("a/c"), entry(Content::Chunks([Chunk { id: [9; 16], hash: [9; 16], bytes: 300 }].into()))),
         Change::Remove(name("r")),
         Change::Pending(name("p")),
         Change::DeleteDatabase(name("d"), 11),
@@ -50,7 +50,24 @@ fn frames_of_version_1_are_read_and_written_unchanged() {
         rest.advance(length);
     }
     assert!(rest.is_empty());
-    assert_eq!(Frame::decode(&[&GOLDEN[..8], &[2], &GOLDEN[9..]].concat().into()), Err(DecodeError::Version(2)));
+    assert_eq!(Frame::decode(&[&GOLDEN[..8], &[3], &GOLDEN[9..]].concat().into()), Err(DecodeError::Version(3)));
+}
+
+#[test]
+fn frames_of_version_2_are_read_and_written_unchanged() {
+    let golden = include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/catalog-2.bin"));
+    let compressed = entry(Content::Chunks([Chunk { id: [9; 16], hash: [7; 16], bytes: 300 }].into()));
+    let changes = vec![
+        Change::Torn(name("t")),
+        Change::Lost(name("l"), Some(11)),
+        Change::DismissLosses,
+        Change::WholeAt(12),
+        Change::WholeEntry(name("c"), Some(compressed)),
+        Change::WholeEntry(name("n"), None),
+    ];
+    let frame = Frame::Part { number: 0, is_last: true, cut: Cut { since_ms: 1, time_ms: 2, stored_ms: 3, changes } };
+    assert_eq!(frame.encode(), golden);
+    assert_eq!(Frame::decode(&Bytes::from_static(golden)), Ok(Some((frame, golden.len()))));
 }
 
 #[test]

@@ -1,0 +1,34 @@
+//! Says what a stored state lacks, in the same words for a start, a restore and the status.
+
+use super::catalog::Catalog;
+use super::name::Name;
+use super::system::show_time;
+use highwater_sqlite::capture::{key_flag, quoted};
+use std::collections::BTreeMap;
+
+/// What is wrong with a path whose latest contents were not stored. The text follows the path.
+pub(super) fn describe(catalog: &Catalog, name: &Name) -> &'static str {
+    if catalog.torn.contains(name) {
+        "is torn and may be corrupt, because it changed during every read"
+    } else if catalog.entries.contains_key(name) {
+        "may be outdated or cut short, because its upload had not ended"
+    } else {
+        "is missing, because its upload had not ended"
+    }
+}
+
+/// The paths that are torn or were lost, each with its description.
+pub(super) fn describe_all(catalog: &Catalog) -> BTreeMap<String, String> {
+    let names = catalog.lost.keys().chain(&catalog.torn);
+    names.map(|name| (name.to_string(), describe(catalog, name).to_owned())).collect()
+}
+
+/// Names the commands that bring back the last whole state, which has this time.
+#[must_use]
+pub fn whole_state_advice(url: &str, time_ms: u64) -> String {
+    let (flags, url) = (format!("--at {}{}", show_time(time_ms), key_flag(url)), quoted(url));
+    format!(
+        "`highwater db restore {url} whole/ {flags}` restores the last whole state, without any later write. \
+         `highwater db rollback {url} {flags}` goes back to it"
+    )
+}

@@ -218,6 +218,10 @@ pub enum Bug {
     FilesCollectLateCuts,
     /// An upload relies on a chunk that a collection has dropped.
     FilesReuseCollected,
+    /// A file is stored although its two reads differ.
+    FilesAcceptTorn,
+    /// A cut ends although the files of its last pass have changed again.
+    FilesCutAnyInstant,
 }
 
 #[cfg(feature = "planted")]

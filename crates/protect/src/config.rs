@@ -56,6 +56,8 @@ pub struct FilesConfig {
     pub logs: Vec<String>,
     /// The user gave `logs`, so they cover every write even if they equal the default.
     pub are_logs_explicit: bool,
+    /// `--files-pause`.
+    pub may_pause: bool,
 }
 
 const LOGS_DEFAULT: &str = "*.log";
@@ -73,6 +75,7 @@ impl Default for FilesConfig {
             wait_bytes: Some(32 << 20),
             logs: vec![LOGS_DEFAULT.to_owned()],
             are_logs_explicit: false,
+            may_pause: false,
         }
     }
 }

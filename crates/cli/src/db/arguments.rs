@@ -43,10 +43,10 @@ pub enum DbCommand {
     },
     /// Show or change the name that `protect --deployment` has given a URL
     Deployment(super::deployment::Arguments),
-    /// Stop reporting a capture that has vanished as a problem; deletes nothing
+    /// Stop reporting a capture that has vanished, or uploads that were lost with their machine; deletes nothing
     Dismiss {
-        /// Stream URL of the database, or of a protected directory
-        url: String,
+        /// Stream URL of the database or of a protected directory; for lost uploads, the path of the directory
+        url: Operand,
     },
     /// Send a database's pending commits and outbox messages
     Push {

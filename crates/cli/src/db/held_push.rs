@@ -18,7 +18,11 @@ pub(super) fn root_of(path: &Path) -> Option<&Path> {
 }
 
 /// Waits until `is_done`, or fails unless `protect` is running.
-fn wait(root: &Path, timeout: Option<Duration>, is_done: impl Fn(&files::Status) -> Result<bool>) -> Result<()> {
+pub(super) fn wait(
+    root: &Path,
+    timeout: Option<Duration>,
+    is_done: impl Fn(&files::Status) -> Result<bool>,
+) -> Result<()> {
     let started = Instant::now();
     loop {
         let status = files::Status::of(root).unwrap_or_default();

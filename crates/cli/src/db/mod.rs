@@ -142,9 +142,6 @@ fn check_bucket(command: &DbCommand) -> Result<()> {
         DbCommand::Branch { source, url, .. } => {
             [source, url].into_iter().try_for_each(|url| holder::of(url, None).require_server("a branch", COPY))
         }
-        DbCommand::Dismiss { url } => {
-            holder::of(url, None).require_server("dismissing a vanished writer", "A bucket does not watch its writers")
-        }
         DbCommand::Restore { url, .. }
         | DbCommand::Verify { url: Some(url), .. }
         | DbCommand::Follow { url, .. }

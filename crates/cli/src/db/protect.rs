@@ -34,6 +34,9 @@ pub struct Arguments {
     /// Files whose changes no response waits for; can be repeated, and '' matches none [default: text appended to *.log]
     #[arg(long, requires = "files", value_name = "GLOB")]
     files_log: Vec<String>,
+    /// Stop the command's processes, for up to 10 s, to read a file that otherwise changes during every read
+    #[arg(long, requires = "files", requires = "command")]
+    files_pause: bool,
     /// Replicate each file even if it does not continue its stream, as after you restored a backup
     #[arg(long)]
     adopt: bool,
@@ -63,6 +66,7 @@ impl Arguments {
     fn files_config(&self) -> FilesConfig {
         let mut config = FilesConfig::default();
         config.is_wanted = self.files;
+        config.may_pause = self.files_pause;
         if let Some(WaitLimit(bytes)) = self.files_wait {
             config.wait_bytes = bytes;
         }

@@ -17,6 +17,7 @@ use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::{self, RestoreMode};
 use serde_json::json;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Instant;
 
@@ -92,7 +93,9 @@ pub fn directory(
 ) -> Result<()> {
     let only = only.strip_prefix(".").unwrap_or(only);
     let mut stored = below.has_files().then(|| files::open(url, nodes)).transpose()?;
+    let mut is_last_whole = false;
     if let Some((latest, time)) = stored.as_ref().zip(at) {
+        is_last_whole = latest.contents().whole_time_ms == Some(time.0);
         let past = latest.at(time.0).map_err(failure)?;
         if past.is_none() {
             eprintln!("highwater: warning: the other files were not protected at that time");
@@ -118,7 +121,7 @@ pub fn directory(
         below.databases.retain(|(other, _)| *other != name);
     }
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
-    let restore_one = |name: &str, file: &Path| -> Result<u64> {
+    let restore_one = |name: &str, file: &Path, mode: RestoreMode| -> Result<u64> {
         let parent = file.parent().unwrap_or(root);
         std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
@@ -131,14 +134,20 @@ pub fn directory(
         Ok(restored.lsn)
     };
     let mut results = Vec::new();
-    let mut failed = 0;
+    let (mut failed, mut newer) = (0, 0);
     for (name, database) in &below.databases {
         let file = std::path::absolute(root.join(name))?;
         if !existed(database, at) {
             eprintln!("highwater: {name} is left out, because it had no commit yet");
             continue;
         }
-        match restore_one(name, &file) {
+        // The last whole state of the files outlives the retention window, and a database's history does not.
+        let oldest = if is_last_whole { oldest_commit_after(database, at) } else { None };
+        if oldest.is_some() {
+            eprintln!("highwater: warning: {name} no longer has that time, so its oldest state is restored");
+            newer += 1;
+        }
+        match restore_one(name, &file, oldest.map_or(mode, RestoreMode::Commit)) {
             Ok(commit) if json => results.push(json!({ "path": file, "commit": commit })),
             Ok(commit) => println!("{} holds commit {commit}", file.display()),
             Err(error) => {
@@ -172,10 +181,17 @@ pub fn directory(
             let count = report.problems.len() + report.pending.len();
             Err(exit::with(Status::Partly, format!("{count} path(s) were not restored, or only in an earlier version")))
         }
+        (0, _) if newer > 0 => Err(exit::with(Status::Partly, format!("{newer} database(s) are newer than the files"))),
         (0, _) => Ok(()),
         (failed, all) if failed == all => Err(exit::with(Status::Failed, "no database was restored")),
         (failed, all) => Err(exit::with(Status::Partly, format!("{failed} of {all} databases were not restored"))),
     }
+}
+
+/// The oldest commit that can be restored, if it is later than `at`.
+fn oldest_commit_after(database: &Database, at: Option<Millis>) -> Option<NonZeroU64> {
+    let oldest = database.contents.as_ref()?.oldest.as_ref()?;
+    if oldest.time_ms? > at?.0 { NonZeroU64::new(oldest.commit) } else { None }
 }
 
 /// A stream outlives its database, so a name can have been both a database and a folder of databases. Returns the

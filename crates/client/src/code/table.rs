@@ -142,6 +142,12 @@ codes! {
     FilesBehind "files_behind" Unprotected Failed
         "Files change faster than they are uploaded."
         "Wait. If it lasts, exclude caches and temporary folders.";
+    FilesBusy "files_busy" Unprotected Failed
+        "A file changes during every read, so its last stored version stays."
+        "Add [`--files-pause`](../databases/files.md#busy-files) for a store, or exclude a cache.";
+    FilesMapped "files_mapped" Unprotected Failed
+        "A process can write a file through a memory mapping, which the gate cannot see."
+        "Turn that off in the program, accept the lag with `--files-log`, or exclude the file.";
     FilesUnreadable "files_unreadable" Unprotected Failed
         "A path cannot be read, or is past a limit."
         "Correct what the message names, or exclude the path. See the [limits](../databases/files.md#limits).";

@@ -10,6 +10,9 @@ pub(crate) const CHUNK_BYTES_MAX: u64 = 4 << 20;
 pub(crate) const INLINE_BYTES_MAX: u64 = 256;
 /// A shorter last chunk is uploaded again with what follows it.
 const TAIL_BYTES_MIN: u64 = 64 << 10;
+/// A file that grows in steps of this size keeps a chunk for each, up to this many. Each version lists all its chunks.
+const STEP_BYTES_MIN: u64 = 16 << 10;
+const STEPS_MAX: u64 = 256;
 
 pub(crate) type Hash = [u8; 16];
 
@@ -63,6 +66,12 @@ pub(crate) struct Stamp {
     pub changed_ns: i64,
 }
 
+impl Attributes {
+    pub fn equal_but_for_time(&self, other: &Self) -> bool {
+        *self == Self { modified_ns: self.modified_ns, ..*other }
+    }
+}
+
 impl Stamp {
     /// What a rename leaves unchanged.
     pub fn after_rename(self) -> Self {
@@ -85,11 +94,17 @@ pub(crate) struct Stat {
 /// The contents of an examined file.
 pub(crate) trait Pinned {
     fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>>;
+    /// Whether no later write to the file changes what is read.
+    fn is_copy(&self) -> bool;
 }
 
 impl Pinned for Vec<u8> {
     fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         Ok(self.get(range.start as usize..range.end as usize).ok_or(io::ErrorKind::UnexpectedEof)?.to_vec())
+    }
+
+    fn is_copy(&self) -> bool {
+        true
     }
 }
 
@@ -140,13 +155,17 @@ pub(crate) fn ranges(chunks: &[Chunk]) -> impl Iterator<Item = Range<u64>> {
 
 /// Divides a file where its previous version was divided, so that unchanged chunks need no upload.
 ///
-/// A tail joins the chunk before it once it is half as long. So a file that grows slowly has few chunks, and each of its
-/// bytes is uploaded only a few times.
+/// An upload that is arriving crosses the link once. In a file that grows slowly or for long, a tail joins the chunk
+/// before it once it is half as long. So a log has few chunks, and each of its bytes is uploaded only a few times.
 pub(crate) fn divide(previous: &[Chunk], file_bytes: u64) -> Vec<Range<u64>> {
     let mut kept = Vec::from_iter(ranges(previous).take_while(|range| range.end <= file_bytes));
+    let new_bytes = file_bytes - kept.last().map_or(0, |last| last.end);
+    let is_arriving = new_bytes >= STEP_BYTES_MIN && (kept.len() as u64) < STEPS_MAX + file_bytes / CHUNK_BYTES_MAX;
     while let Some(last) = kept.last() {
         let (last_bytes, tail_bytes) = (last.end - last.start, file_bytes - last.end);
-        if tail_bytes == 0 || last_bytes == CHUNK_BYTES_MAX || last_bytes > (2 * tail_bytes).max(TAIL_BYTES_MIN) {
+        let joined_bytes_max = if is_arriving { STEP_BYTES_MIN - 1 } else { (2 * tail_bytes).max(TAIL_BYTES_MIN) };
+        let has_joined_enough = tail_bytes - new_bytes >= CHUNK_BYTES_MAX;
+        if tail_bytes == 0 || last_bytes == CHUNK_BYTES_MAX || last_bytes > joined_bytes_max || has_joined_enough {
             break;
         }
         kept.pop();
@@ -162,9 +181,16 @@ mod tests {
 
     #[test]
     fn a_growing_file_keeps_few_chunks_and_uploads_little() {
+        assert!(grow(2_000, 10_000, 8) < 12 * 20_000_000);
+        assert_eq!(grow(100, 200_000, STEPS_MAX), 20_000_000);
+        assert!(grow(2_000, 50_000, STEPS_MAX + 8) < 3 * 100_000_000);
+    }
+
+    /// Returns the bytes that are uploaded.
+    fn grow(steps: u64, step_bytes: u64, extra_chunks_max: u64) -> u64 {
         let mut chunks = Vec::new();
         let mut uploaded = 0;
-        for file_bytes in (1..=2_000).map(|step| step * 10_000) {
+        for file_bytes in (1..=steps).map(|step| step * step_bytes) {
             let before = Vec::from_iter(ranges(&chunks));
             let after = divide(&chunks, file_bytes);
             uploaded += after.iter().filter(|it| !before.contains(it)).map(|it| it.end - it.start).sum::<u64>();
@@ -175,8 +201,8 @@ mod tests {
             assert_eq!(Vec::from_iter(ranges(&chunks)), after);
             assert_eq!(after.last().unwrap().end, file_bytes);
             assert_eq!(divide(&chunks, file_bytes), after);
-            assert!(chunks.len() as u64 <= file_bytes / CHUNK_BYTES_MAX + 8);
+            assert!(chunks.len() as u64 <= file_bytes / CHUNK_BYTES_MAX + extra_chunks_max);
         }
-        assert!(uploaded < 12 * 20_000_000, "{uploaded}");
+        uploaded
     }
 }

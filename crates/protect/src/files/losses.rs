@@ -1,13 +1,14 @@
 //! Says what a stored state lacks, in the same words for a start, a restore and the status.
 
 use super::catalog::Catalog;
+use super::local::disk::Disk;
 use super::name::Name;
 use super::system::show_time;
 use highwater_sqlite::capture::{key_flag, quoted};
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 /// What is wrong with a path whose latest contents were not stored. The text follows the path.
-pub(super) fn describe(catalog: &Catalog, name: &Name) -> &'static str {
+fn describe(catalog: &Catalog, name: &Name) -> &'static str {
     if catalog.torn.contains(name) {
         "is torn and may be corrupt, because it changed during every read"
     } else if catalog.entries.contains_key(name) {
@@ -18,9 +19,22 @@ pub(super) fn describe(catalog: &Catalog, name: &Name) -> &'static str {
 }
 
 /// The paths that are torn or were lost, each with its description.
-pub(super) fn describe_all(catalog: &Catalog) -> BTreeMap<String, String> {
+pub(super) fn describe_all(catalog: &Catalog) -> impl Iterator<Item = (String, String)> {
     let names = catalog.lost.keys().chain(&catalog.torn);
-    names.map(|name| (name.to_string(), describe(catalog, name).to_owned())).collect()
+    names.map(|name| (name.to_string(), describe(catalog, name).to_owned()))
+}
+
+/// For a start, which has found that these pending paths are `lost` too.
+pub(super) fn warn(disk: &Disk, url: &str, catalog: &Catalog, lost: &[Name]) {
+    let names = BTreeSet::from_iter(lost.iter().chain(catalog.lost.keys()));
+    for name in &names {
+        log!("warning: {} {}", disk.path(name).display(), describe(catalog, name));
+    }
+    if let Some(time_ms) = catalog.whole_time_ms()
+        && !names.is_empty()
+    {
+        log!("{}", whole_state_advice(url, time_ms));
+    }
 }
 
 /// Names the commands that bring back the last whole state, which has this time.

@@ -5,13 +5,15 @@
 //! - `name`, `entry`, `catalog`, `format`: the catalog and its encoding
 //! - `cut`: what is recorded, and in which order; `barrier`: what the gate and the replicators wait for
 //! - `store`: the stream and its chunks; `local`: the directory
-//! - `opening`, `survey`, `reconcile`: a start; `running`: the threads of a run; `stored`: the other commands
+//! - `opening`, `survey`, `handover`, `reconcile`: a start; `losses`, `summary`: what a state lacks
+//! - `running`: the threads of a run; `stored`: the other commands
 
 mod barrier;
 mod catalog;
 mod cut;
 mod entry;
 mod format;
+mod handover;
 mod local;
 mod losses;
 mod name;
@@ -20,6 +22,7 @@ mod reconcile;
 mod running;
 mod store;
 mod stored;
+mod summary;
 mod survey;
 mod system;
 #[cfg(test)]

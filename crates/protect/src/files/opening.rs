@@ -14,6 +14,7 @@ use super::store::reader::{Replay, Store, is_damage};
 use super::store::writer::Writer;
 use super::survey::Survey;
 use super::system::{now_ms, random, show_time};
+use super::{handover, losses};
 use crate::config::{Config, FilesConfig};
 use crate::error::{Error, Result};
 use crate::platform::Watcher;
@@ -184,6 +185,14 @@ impl Opening {
                 self.restore_ahead(plan)?;
             }
         }
+        // Any other directory has the pending files itself.
+        if let (Origin::Unknown | Origin::Outdated, Some(replay)) = (self.origin, &self.replay) {
+            match handover::await_uploads(replay) {
+                // The old machine may have collected those cuts. The claim reads the catalog again.
+                Err(error) if is_damage(&error) => {}
+                result => result?,
+            }
+        }
         Ok(successors)
     }
 
@@ -293,8 +302,9 @@ impl Opening {
         }
         plan.set_aside(disk, &folder, catalog, &databases)?;
         drop(folder);
-        plan.warn_of_pending(disk, catalog);
-        let mut reconciled = plan.restore(disk, store, catalog, &self.options)?;
+        let lost = plan.lost(disk, catalog, origin);
+        losses::warn(disk, &self.url, catalog, &lost);
+        let mut reconciled = Reconciled { lost, ..plan.restore(disk, store, catalog, &self.options)? };
         reconciled.restored += self.reconciled.restored;
         // A crash has come between the first commit of a database and the removal of what had its name.
         let shadowed =

@@ -28,6 +28,7 @@ pub(crate) struct Reconciled {
     /// The files that the catalog lacks, or has in another version.
     pub unstored: Vec<(Name, Stat)>,
     pub changes: Vec<Change>,
+    pub lost: Vec<Name>,
     pub restored: usize,
 }
 
@@ -145,13 +146,16 @@ impl Plan {
         Ok(result)
     }
 
-    /// Names the pending files that this machine cannot upload.
-    pub fn warn_of_pending(&self, disk: &Disk, catalog: &Catalog) {
-        let lost = catalog.pending.iter().filter(|name| self.actions.get(name) != Some(&Action::Upload));
-        for name in lost.filter(|name| !self.survey.scan.unreadable.contains(name) && !disk.ignores(name)) {
-            let state = if catalog.entries.contains_key(name) { "may be outdated or cut short" } else { "is missing" };
-            log!("warning: {} {state}, because its upload had not ended", disk.path(name).display());
-        }
+    /// The pending files that this machine cannot upload.
+    pub fn lost(&self, disk: &Disk, catalog: &Catalog, origin: Origin) -> Vec<Name> {
+        let is_lost = |name: &&Name| match self.actions.get(name) {
+            Some(Action::Upload | Action::RecordDeletion) => false,
+            // Another machine may have had later contents.
+            Some(Action::Keep) if matches!(origin, Origin::Own | Origin::Adopted) => false,
+            _ if disk.ignores(name) => catalog.torn.contains(name),
+            _ => !self.survey.scan.unreadable.contains(name),
+        };
+        catalog.pending.iter().filter(is_lost).cloned().collect()
     }
 
     /// Whether files are missing, and the directory has nothing of its own.

@@ -145,7 +145,7 @@ impl Stored {
             deleted_databases: deleted_databases.keys().map(Name::to_string).collect(),
             time_ms: *time_ms,
             retention_ms: *retention_ms,
-            incomplete: losses::describe_all(&self.catalog),
+            incomplete: losses::describe_all(&self.catalog).collect(),
             whole_time_ms: self.catalog.whole_time_ms(),
         }
     }
@@ -195,7 +195,7 @@ impl Stored {
         let mut report = Report {
             paths: self.catalog.entries.keys().filter(|name| is_wanted(name)).count(),
             pending: self.catalog.pending.iter().filter(|name| is_wanted(name)).map(Name::to_string).collect(),
-            incomplete: losses::describe_all(&self.catalog),
+            incomplete: losses::describe_all(&self.catalog).collect(),
             whole_time_ms: self.catalog.whole_time_ms(),
             ..Report::default()
         };
@@ -243,8 +243,9 @@ impl Stored {
         let Contents { paths, pending, incomplete, whole_time_ms, .. } = self.contents();
         let mut report = Report { paths, pending, incomplete, whole_time_ms, ..Report::default() };
         if let Some(root) = root {
-            let Record { excluded, logs, .. } = Record::of(root).unwrap_or_default();
-            let disk = Disk { root: root.to_owned(), excluded, ..Disk::default() };
+            let Record { url, excluded, logs, .. } = Record::of(root).unwrap_or_default();
+            let mut disk = Disk { root: root.canonicalize()?, excluded, ..Disk::default() };
+            disk.leave_out_bucket(&url);
             let is_running = Status::of(root).is_some_and(|status| status.running);
             let survey = Survey::of(&disk, &parse_all(databases), &self.catalog, &Index::default(), &self.options)?;
             // The end of a log may lag while `protect` runs, but its stored part must be equal.

@@ -68,6 +68,26 @@ pub fn signal_descendants(_group: Pid, signal: Signal) {
     }
 }
 
+/// Has the kernel send `SIGCONT` to `pid` when the returned descriptors close, even if this process is killed.
+pub(crate) fn continue_on_close(pid: Pid) -> io::Result<[OwnedFd; 2]> {
+    /// The `libc` crate lacks it on some targets.
+    const F_SETSIG: c_int = 10;
+    let (reader, writer) = io::pipe()?;
+    let ends = [OwnedFd::from(reader), OwnedFd::from(writer)];
+    let settings =
+        [(libc::F_SETOWN, pid.as_raw_nonzero().get()), (F_SETSIG, libc::SIGCONT), (libc::F_SETFL, libc::O_ASYNC)];
+    // Whichever end closes first, the other one signals its owner.
+    for end in &ends {
+        for (command, value) in settings {
+            // SAFETY: the descriptor is open, and each command takes an integer.
+            if unsafe { libc::fcntl(end.as_raw_fd(), command, value) } == -1 {
+                return Err(io::Error::last_os_error());
+            }
+        }
+    }
+    Ok(ends)
+}
+
 /// Every process, with its parent.
 pub(crate) fn processes() -> Vec<(Pid, Pid)> {
     // The `/proc` of another PID namespace numbers them differently.

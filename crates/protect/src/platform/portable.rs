@@ -46,6 +46,10 @@ pub fn signal_descendants(group: Pid, signal: Signal) {
     _ = process::kill_process_group(group, signal);
 }
 
+pub(crate) fn continue_on_close(_pid: Pid) -> io::Result<[std::os::fd::OwnedFd; 2]> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub(crate) fn processes() -> Vec<(Pid, Pid)> {
     let Ok(mut ps) = Command::new("ps").args(["-A", "-o", "pid=", "-o", "ppid="]).stdout(Stdio::piped()).spawn() else {
         return Vec::new();

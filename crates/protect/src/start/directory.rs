@@ -147,7 +147,10 @@ impl DirectoryStart<'_> {
         if !config.files.is_wanted && !self.tree.has_catalog && !remembered.had_files_at(&ownership.url) {
             return Ok(());
         }
-        let disk = Disk { root: root.clone(), excluded: excluded.clone(), foreign: self.tree.foreign.clone() };
+        let mut disk = Disk { root: root.clone(), excluded: excluded.clone(), foreign: self.tree.foreign.clone() };
+        for ownership in self.start.ownerships {
+            disk.leave_out_bucket(&ownership.url);
+        }
         let opening =
             Opening::look(config, &ownership.url, disk, remembered, is_listed.then_some(self.tree.has_catalog))?;
         self.start.launcher.registry.files.get_or_init(|| opening.barrier.clone());

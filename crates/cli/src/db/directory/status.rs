@@ -146,6 +146,15 @@ fn print_files(files: &highwater_protect::files::Status) {
     for name in &files.pending {
         println!("  {name} is pending");
     }
+    for (name, lack) in &files.incomplete {
+        println!("  {name} {lack}");
+    }
+    if let Some(time_ms) = files.whole_time_ms {
+        println!("{}", highwater_protect::files::whole_state_advice(&files.url, time_ms));
+    }
+    if files.incomplete.keys().any(|name| !files.pending.contains(name)) {
+        println!("to accept these losses, run `highwater db dismiss` on this directory");
+    }
     if let Some(lost) = &files.lost {
         println!("a start has set files aside in {lost}");
     }

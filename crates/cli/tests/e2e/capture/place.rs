@@ -32,6 +32,8 @@ enum Holder {
 pub struct Link {
     /// A connection hangs once it has sent 200 kB.
     pub stalls_uploads: AtomicBool,
+    /// The same, but it continues afterwards.
+    pub holds_uploads: AtomicBool,
     pub listing_delay_ms: AtomicU64,
     pub listings: AtomicU64,
     /// This many of the next listings of a directory lose their connection.
@@ -51,6 +53,9 @@ impl Link {
             if lists_folders && link.failing_listings.load(SeqCst) > 0 {
                 link.failing_listings.fetch_sub(1, SeqCst);
                 return Verdict::Close;
+            }
+            while link.holds_uploads.load(SeqCst) && *sent > 200_000 {
+                std::thread::sleep(Duration::from_millis(20));
             }
             if link.stalls_uploads.load(SeqCst) && *sent > 200_000 { Verdict::Stall } else { Verdict::Pass }
         };

@@ -1,8 +1,9 @@
 //! Examines changed paths, and pins their contents for the cut.
 
-use super::host::{Host, Read, Upload, Uploaded};
+use super::host::{Host, PinOf};
 use super::logs::{Lag, TextLog};
-use super::state::Cutter;
+use super::reading::{Reader as _, Reading, Reuse, check_size};
+use super::state::{Cutter, Examined};
 use crate::error::Result;
 use crate::files::entry::{Content, Entry, Kind, Stat};
 use crate::files::name::Name;
@@ -12,8 +13,6 @@ use std::io::{self, ErrorKind};
 
 /// The catalog is held in memory, and a server's stream has at most 524,288 chunks.
 pub(crate) const PATHS_MAX: usize = 500_000;
-/// The list of a file's chunks must fit into one frame.
-pub(crate) const FILE_BYTES_MAX: u64 = 256 << 30;
 /// Each takes a descriptor, or a little memory. A cut with more uploads those, and continues.
 const PINNED_MAX: usize = 256;
 /// How long one cut waits for files that have just become empty.
@@ -25,8 +24,6 @@ const GROWTH_POLL_MS: u64 = 20;
 const GROWTH_BYTES_MIN: u64 = 1 << 20;
 /// No file system's clock is coarser. A file that has not changed for this long cannot share its stamp.
 pub(super) const TICK_MS_MAX: u64 = 2_000;
-/// A file that is rewritten all the time is then stored as it was read.
-const TORN_READS_MAX: u32 = 3;
 /// Hashing a larger log every few seconds would delay responses.
 const WHOLE_LOG_BYTES_MAX: u64 = 8 << 20;
 /// A binary log holds data, so it is worth more time. This is twice the size at which RocksDB begins a new one.
@@ -63,9 +60,10 @@ impl<H: Host> Cutter<H> {
                     self.known.distrust(&name);
                     self.draft.has_missed = true;
                 }
-                Err(error) => self.note_trouble(&name, &error),
+                Err(error) => self.note_failure(name, &error),
             }
             if self.draft.pinned.len() >= PINNED_MAX {
+                self.check_pinned();
                 self.upload_pinned()?;
             }
         }
@@ -85,6 +83,7 @@ impl<H: Host> Cutter<H> {
             return Ok(());
         };
         if !self.known.is_unchanged(name, &stat) {
+            self.end_lag_of_empty(name);
             if self.known.paths().len() >= PATHS_MAX && !self.known.paths().contains_key(name) {
                 return Err(io::Error::other(format!("the directory has more than {PATHS_MAX} paths")));
             }
@@ -100,7 +99,7 @@ impl<H: Host> Cutter<H> {
                 Kind::File => {
                     // A new name may have been written before it was known as a link.
                     let links = self.known.names_of(stat.stamp.inode).filter(|it| *it != name);
-                    let is_new = self.known.paths().get(name).is_none_or(|it| it.stamp.inode != stat.stamp.inode);
+                    let is_new = !self.known.has_inode(name, stat.stamp.inode);
                     unread.extend(links.filter(|_| is_new).cloned());
                     self.examine_file(name, stat)?;
                 }
@@ -130,38 +129,16 @@ impl<H: Host> Cutter<H> {
         }
         let previous = self.catalog.entries.get(name).map(|entry| entry.content.clone());
         let previous_bytes = previous.as_ref().map_or(0, Content::bytes);
-        // Invariant 4: the file may be gone by the time of its upload.
-        let (mut stat, mut pin) = self.host.pin(name)?;
-        // Invariant 3: most programs rewrite a file by emptying it first.
-        let may_refill = previous_bytes > 0 && !active(Bug::FilesStoreEmptied);
-        while stat.stamp.bytes == 0 && may_refill && self.draft.paused_ms < EMPTY_WAIT_MS {
-            self.host.pause(EMPTY_POLL_MS);
-            self.draft.paused_ms += EMPTY_POLL_MS;
-            (stat, pin) = self.host.pin(name)?;
-        }
-        // A file that is being copied in may soon be too large to wait for, and its beginning is worth nothing.
-        let mut earlier_bytes = self.known.paths().get(name).map_or(0, |it| it.stamp.bytes);
-        while (earlier_bytes + GROWTH_BYTES_MIN..=self.wait_bytes).contains(&stat.stamp.bytes)
-            && stat.stamp.changed_ms() + GROWTH_POLL_MS >= self.host.now_ms()
-            && self.draft.followed_ms < GROWTH_WAIT_MS
-        {
-            earlier_bytes = stat.stamp.bytes;
-            self.host.pause(GROWTH_POLL_MS);
-            self.draft.followed_ms += GROWTH_POLL_MS;
-            (stat, pin) = self.host.pin(name)?;
-        }
-        if stat.stamp.bytes > FILE_BYTES_MAX {
-            return Err(io::Error::other(format!("it is larger than {} GiB", FILE_BYTES_MAX >> 30)));
-        }
-        let read = self.choose_read(name, &stat, &pin);
-        if read == Read::Ends {
-            self.sampled_logs.insert(name.clone());
-        } else {
-            self.sampled_logs.remove(name);
-        }
-        let unread_bytes = if read == Read::Whole { stat.stamp.bytes } else { stat.stamp.bytes - previous_bytes };
+        let (stat, pin) = self.pin_when_written(name, previous_bytes)?;
+        check_size(&stat)?;
+        let is_continued = self.continues_stored_version(name, &stat);
+        let reuse = self.choose_reuse(name, &stat, &pin, is_continued);
+        let is_grown_log = is_continued && self.host.lag(name) != Lag::Nothing;
+        let awaited_bytes = if is_grown_log { stat.stamp.bytes - previous_bytes } else { stat.stamp.bytes };
+        let is_busy = self.pending.is_busy(name) && self.known.has_inode(name, stat.stamp.inode);
+        let earlier = self.draft.pinned.remove(name);
         self.accept(name, &stat);
-        if unread_bytes > self.wait_bytes {
+        if awaited_bytes > self.wait_bytes || is_busy {
             // A new file may take its old name at once, so its stored version moves with it until it has been read.
             if let Some(content) = self.draft.moved.get(&stat.stamp.after_rename()).cloned() {
                 let is_stored = self.host.keep(&content);
@@ -169,18 +146,55 @@ impl<H: Host> Cutter<H> {
                     .entries
                     .extend(is_stored.then(|| (name.clone(), Entry { attributes: stat.attributes, content })));
             }
-            self.pending.add(name, stat.stamp.bytes, Some(self.draft.at.first_pass), self.host.now_ms());
-        } else {
-            self.pending.remove(name);
-            self.draft.pinned.insert(name.clone(), Upload { stat, pin, previous, read });
+            self.pending.add(name, stat.stamp.bytes, Some(self.draft.at.first_pass), self.host.reader().now_ms());
+            return Ok(());
         }
+        self.pending.remove(name);
+        let (pinned, previous) = ((stat, pin), previous.as_ref().map_or(&[][..], Content::chunks));
+        let mut reading = match earlier {
+            Some(Examined { reading, .. }) if reading.can_follow(&pinned) => {
+                reading.follow(self.host.reader(), pinned)?
+            }
+            _ => Reading::begin(self.host.reader(), pinned, previous, reuse)?,
+        };
+        reading.is_spooled = !previous.is_empty() || self.draft.torn.contains_key(name);
+        self.draft.pinned.insert(name.clone(), Examined { reading, is_continued });
         Ok(())
     }
 
-    /// Returns how much of the file to compare. If it is a text log, its later appends may lag.
-    fn choose_read(&mut self, name: &Name, stat: &Stat, pin: &H::Pin) -> Read {
+    fn pin_when_written(&mut self, name: &Name, previous_bytes: u64) -> io::Result<(Stat, PinOf<H>)> {
+        // Invariant 4: the file may be gone by the time of its upload.
+        let (mut stat, mut pin) = self.host.reader().pin(name)?;
+        // Invariant 3: most programs rewrite a file by emptying it first.
+        let may_refill = previous_bytes > 0 && !active(Bug::FilesStoreEmptied);
+        while stat.stamp.bytes == 0 && may_refill && self.draft.emptied_ms < EMPTY_WAIT_MS {
+            self.let_program_run(EMPTY_POLL_MS);
+            self.draft.emptied_ms += EMPTY_POLL_MS;
+            (stat, pin) = self.host.reader().pin(name)?;
+        }
+        // A file that is being copied in may soon be too large to wait for, and its beginning is worth nothing.
+        let mut earlier_bytes = self.known.paths().get(name).map_or(0, |it| it.stamp.bytes);
+        while (earlier_bytes + GROWTH_BYTES_MIN..=self.wait_bytes).contains(&stat.stamp.bytes)
+            && stat.stamp.changed_ms() + GROWTH_POLL_MS >= self.host.reader().now_ms()
+            && self.draft.followed_ms < GROWTH_WAIT_MS
+        {
+            earlier_bytes = stat.stamp.bytes;
+            self.let_program_run(GROWTH_POLL_MS);
+            self.draft.followed_ms += GROWTH_POLL_MS;
+            (stat, pin) = self.host.reader().pin(name)?;
+        }
+        Ok((stat, pin))
+    }
+
+    fn let_program_run(&mut self, ms: u64) {
+        self.host.reader().resume();
+        self.host.sleep(ms);
+    }
+
+    /// Decides how much of the file is read. If it is a text log, its later appends may lag.
+    fn choose_reuse(&mut self, name: &Name, stat: &Stat, pin: &PinOf<H>, is_continued: bool) -> Reuse {
         let whole_bytes_max = match self.host.lag(name) {
-            Lag::Nothing => return Read::Whole,
+            Lag::Nothing => u64::MAX,
             Lag::Everything => WHOLE_LOG_BYTES_MAX,
             Lag::AppendedText => match TextLog::new(stat, pin) {
                 Some(log) => {
@@ -191,12 +205,14 @@ impl<H: Host> Cutter<H> {
                 None => WHOLE_BINARY_LOG_BYTES_MAX,
             },
         };
-        if !self.continues_stored_version(name, stat) {
-            Read::Whole
+        self.sampled_logs.remove(name);
+        if !is_continued || self.draft.torn.contains_key(name) {
+            Reuse::Nothing
         } else if self.is_closing || stat.stamp.bytes <= whole_bytes_max {
-            Read::WholeLog
+            Reuse::FirstRead
         } else {
-            Read::Ends
+            self.sampled_logs.insert(name.clone());
+            Reuse::BothReads
         }
     }
 
@@ -205,9 +221,16 @@ impl<H: Host> Cutter<H> {
         let Some(Entry { attributes, content }) = self.catalog.entries.get(name) else { return false };
         let is_unwritten = stat.stamp.bytes == content.bytes() && stat.attributes.modified_ns == attributes.modified_ns;
         (stat.stamp.bytes > content.bytes() || is_unwritten)
-            && self.known.paths().get(name).is_some_and(|it| it.stamp.inode == stat.stamp.inode)
+            && self.known.has_inode(name, stat.stamp.inode)
             && !self.pending.contains(name)
-            && self.draft.pinned.get(name).map_or(!self.draft.has(name), |earlier| earlier.read != Read::Whole)
+            && self.draft.pinned.get(name).map_or(!self.draft.has(name), |earlier| earlier.is_continued)
+    }
+
+    /// It precedes the read, after which emptying the file may be a change again.
+    fn end_lag_of_empty(&mut self, name: &Name) {
+        if self.known.paths().get(name).is_some_and(|it| it.kind == Kind::File && it.stamp.bytes == 0) {
+            self.host.inbox(|inbox| inbox.empty_files.remove(name));
+        }
     }
 
     /// Notes that the path exists in this version.
@@ -220,6 +243,7 @@ impl<H: Host> Cutter<H> {
         self.known.insert(name, stat);
         self.deletions.files.remove(name);
         self.pending.troubles.remove(name);
+        self.unsent_times.remove(name);
         self.draft.discard(name);
         self.draft.marked.insert(name.clone());
     }
@@ -235,10 +259,13 @@ impl<H: Host> Cutter<H> {
         self.draft.has_missed = true;
         let known = gone.below(self.known.paths()).map(|(name, _)| name);
         let troubled = gone.below(&self.pending.troubles).map(|(name, _)| name);
-        let settled_ms = self.host.now_ms().saturating_sub(TICK_MS_MAX);
+        let settled_ms = self.host.reader().now_ms().saturating_sub(TICK_MS_MAX);
         for name in Vec::from_iter(known.chain(troubled).chain([gone]).cloned()) {
+            self.end_lag_of_empty(&name);
             let version = self.known.remove(&name);
             self.sampled_logs.remove(&name);
+            self.unsent_times.remove(&name);
+            self.pending.mapped.remove(&name);
             if self.host.lag(&name) == Lag::AppendedText {
                 self.host.inbox(|inbox| inbox.text_logs.remove(&name));
             }
@@ -268,26 +295,6 @@ impl<H: Host> Cutter<H> {
         self.pending.remove(name);
         self.pending.troubles.insert(name.clone(), error.to_string());
         self.draft.marked.insert(name.clone());
-    }
-
-    pub(super) fn upload_pinned(&mut self) -> Result<()> {
-        let mut pinned = std::mem::take(&mut self.draft.pinned);
-        if active(Bug::FilesSkipPin) {
-            pinned.retain(|name, _| self.host.pin(name).is_ok());
-        }
-        let (names, files): (Vec<_>, Vec<_>) = pinned.into_iter().unzip();
-        let may_read_again = self.draft.torn_reads < TORN_READS_MAX;
-        for (name, result) in names.into_iter().zip(self.host.upload(files)?) {
-            match result {
-                Ok(Uploaded { is_torn: true, .. }) if may_read_again => self.revisit(name),
-                Ok(Uploaded { stat, content, .. }) => {
-                    self.draft.entries.insert(name, Entry { attributes: stat.attributes, content });
-                }
-                Err(error) if error.kind() == ErrorKind::UnexpectedEof && may_read_again => self.revisit(name),
-                Err(error) => self.note_trouble(&name, &error),
-            }
-        }
-        Ok(())
     }
 
     /// Has the next pass read a path again, although it has no event.

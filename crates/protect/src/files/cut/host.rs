@@ -2,9 +2,11 @@
 
 use super::inbox::Inbox;
 use super::logs::Lag;
+use super::pending::Pending;
+use super::reading::Reader;
 use crate::error::Result;
-use crate::files::catalog::Cut;
-use crate::files::entry::{Content, Pinned, Stat};
+use crate::files::catalog::{Catalog, Cut};
+use crate::files::entry::{Content, Stat};
 use crate::files::name::Name;
 use std::collections::BTreeSet;
 use std::io;
@@ -21,42 +23,17 @@ pub(crate) struct Note<C> {
     pub is_failing: bool,
 }
 
-/// A file that a pass has examined.
-pub(crate) struct Upload<P> {
-    pub stat: Stat,
-    pub pin: P,
-    pub previous: Option<Content>,
-    pub read: Read,
-}
-
-/// How much of a file is compared with its previous version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Read {
-    Whole,
-    /// The same for a log that has grown, of which only the new bytes count against `--files-wait`.
-    WholeLog,
-    /// Only the first and the last stored chunk of a large log that has grown, unless one of them differs.
-    Ends,
-}
-
-/// A file whose chunks are stored.
-pub(crate) struct Uploaded {
-    pub stat: Stat,
-    pub content: Content,
-    /// It was rewritten while it was read.
-    pub is_torn: bool,
-}
+pub(super) type PinOf<H> = <<H as Host>::Reader as Reader>::Pin;
 
 /// A method that returns a [`Result`] waits out an outage. Its error ends the run.
 pub(crate) trait Host {
     type Commits;
-    /// Keeps a file's contents although it is renamed or deleted.
-    type Pin: Pinned;
+    type Reader: Reader;
 
-    fn now_ms(&self) -> u64;
-    /// The later of that and the server's time.
+    fn reader(&mut self) -> &mut Self::Reader;
+    /// The later of this machine's and the server's time.
     fn latest_ms(&self) -> u64;
-    fn pause(&mut self, ms: u64);
+    fn sleep(&mut self, ms: u64);
     /// Adds every event so far first.
     fn inbox<T>(&mut self, use_it: impl FnOnce(&mut Inbox) -> T) -> T;
 
@@ -70,14 +47,13 @@ pub(crate) trait Host {
     /// Watches a folder, and then lists it.
     fn list(&mut self, folder: &Name) -> io::Result<Vec<Name>>;
     fn read_link(&mut self, name: &Name) -> io::Result<Vec<u8>>;
-    fn pin(&mut self, name: &Name) -> io::Result<(Stat, Self::Pin)>;
     fn lag(&self, name: &Name) -> Lag;
 
-    /// The results are in the same order. Their chunks are kept at least until the cut ends.
-    fn upload(&mut self, files: Vec<Upload<Self::Pin>>) -> Result<Vec<io::Result<Uploaded>>>;
-    /// Keeps these chunks likewise. `false` if one is not stored.
+    /// Keeps these chunks until the cut ends. `false` if one is not stored.
     fn keep(&mut self, content: &Content) -> bool;
     fn append(&mut self, cut: &Cut) -> Result<()>;
+    /// Sets the verdict.
+    fn report(&mut self, catalog: &Catalog, pending: &Pending);
     /// Fails if the directory or one of its mounts is gone.
     fn require_in_place(&self) -> Result<()>;
 }

@@ -3,7 +3,7 @@
 //! Each time that a cut takes the changes is a *pass*. A *ticket* is the number of the pass that a response waits for.
 
 use super::logs::{TextLog, Touch};
-use crate::files::entry::{Pinned, Stat};
+use crate::files::entry::{Attributes, Pinned, Stat};
 use crate::files::name::Name;
 use highwater_base::planted::{Bug, active};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,7 +37,9 @@ pub(crate) struct Inbox {
     pub(super) named_logs: BTreeSet<Name>,
     /// The other logs, for as long as only text is appended to them.
     pub(super) text_logs: BTreeMap<Name, TextLog>,
-    /// The logs of both kinds whose changes lag.
+    /// Stored files that are empty and have been touched, as lock files are by each request.
+    pub(super) empty_files: BTreeMap<Name, Attributes>,
+    /// The files of these three kinds whose changes lag.
     pub(super) changed_logs: BTreeSet<Name>,
     pub(super) pass: u64,
     /// The last pass that found a change.
@@ -61,13 +63,15 @@ impl Inbox {
         self.databases.contains(name)
     }
 
-    /// Notes an event. `open` is called only for a text log.
+    /// Notes an event. `open` is called only for a text log or an empty file.
     pub fn add<P: Pinned>(&mut self, name: Name, touch: Touch, open: impl FnOnce(&Name) -> io::Result<(Stat, P)>) {
         if name.belongs_to(|it| self.is_database(it)) {
             return;
         }
         let mut may_lag = self.named_logs.contains(&name);
-        if let Some(before) = self.text_logs.remove(&name)
+        if let Some(stored) = self.empty_files.get(&name) {
+            may_lag |= open(&name).is_ok_and(|(it, _)| it.stamp.bytes == 0 && it.attributes.equal_but_for_time(stored));
+        } else if let Some(before) = self.text_logs.remove(&name)
             && let Ok((stat, file)) = open(&name)
             && let Some(log) = before.follow(&stat, &file)
         {

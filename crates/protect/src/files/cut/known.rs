@@ -52,6 +52,10 @@ impl Known {
         self.paths.get(name).is_some_and(|version| version.is_trusted && version.stamp == stat.stamp)
     }
 
+    pub fn has_inode(&self, name: &Name, inode: u64) -> bool {
+        self.paths.get(name).is_some_and(|version| version.stamp.inode == inode)
+    }
+
     pub fn is_directory(&self, name: &Name) -> bool {
         self.paths.get(name).is_some_and(|version| version.kind == Kind::Directory)
     }

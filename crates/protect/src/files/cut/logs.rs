@@ -2,11 +2,12 @@
 //!
 //! A name alone does not show that: LevelDB keeps its data in `000003.log`, and a user can upload a `crash.log`.
 
-use crate::files::entry::{Attributes, Pinned, Stat, hash};
+use crate::files::entry::{Pinned, Stat, hash};
 use std::ops::Range;
 
 /// How much is read at each place that is checked. Responses wait for these reads.
 const SAMPLE_BYTES: u64 = 4 << 10;
+const INTERVAL_MS_MAX: u64 = 600_000;
 /// Bell, backspace, tab, line feed, vertical tab, form feed, carriage return and escape.
 const TERMINAL_CONTROLS: &[u8] = b"\x07\x08\t\n\x0b\x0c\r\x1b";
 
@@ -58,7 +59,7 @@ impl TextLog {
         } else {
             let samples = [first_sample(appended.clone()), last_sample(appended.clone())];
             stat.stamp.inode == self.stat.stamp.inode
-                && stat.attributes == Attributes { modified_ns: stat.attributes.modified_ns, ..self.stat.attributes }
+                && stat.attributes.equal_but_for_time(&self.stat.attributes)
                 && samples.into_iter().all(|sample| file.read(sample).is_ok_and(|bytes| is_text(&bytes)))
         };
         if !is_append || hash_ends(file, appended.start)? != self.ends {
@@ -76,6 +77,12 @@ impl TextLog {
     }
 }
 
+/// How long the changes of logs may wait. Each sending takes a chunk for each log, which stays for the retention window.
+/// At this pace, the logs come to hold as many chunks as stay `free`.
+pub(crate) fn log_interval_ms(logs: u64, window_ms: u64, free: u64) -> u64 {
+    (logs.saturating_mul(window_ms) / free.max(1)).min(INTERVAL_MS_MAX)
+}
+
 /// Any encoding that extends ASCII passes, because a log quotes whatever its program receives.
 fn is_text(bytes: &[u8]) -> bool {
     bytes.iter().all(|byte| *byte >= b' ' || TERMINAL_CONTROLS.contains(byte))
@@ -91,4 +98,25 @@ fn last_sample(range: Range<u64>) -> Range<u64> {
 
 fn hash_ends(file: &impl Pinned, bytes: u64) -> Option<[u8; 16]> {
     Some(hash(&[file.read(first_sample(0..bytes)).ok()?, file.read(last_sample(0..bytes)).ok()?].concat()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::log_interval_ms;
+    use std::collections::VecDeque;
+
+    #[test]
+    fn busy_logs_leave_a_third_of_a_servers_chunks_free() {
+        let (window_ms, limit) = (30 * 24 * 3_600_000, 1 << 19);
+        for logs in [1, 10] {
+            let (mut sendings, mut now_ms) = (VecDeque::new(), 0);
+            while now_ms < 2 * window_ms {
+                sendings.push_back(now_ms);
+                sendings.drain(..sendings.partition_point(|sent_ms| sent_ms + window_ms < now_ms));
+                let free = limit - logs * sendings.len() as u64;
+                assert!(free > limit / 3);
+                now_ms += log_interval_ms(logs, window_ms, free);
+            }
+        }
+    }
 }

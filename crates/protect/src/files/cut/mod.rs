@@ -4,51 +4,39 @@
 //! then its commits, and then its deletions, so every moment in between can be restored. The invariants are numbered as
 //! in `docs/internals/files.md`.
 
+mod contents;
 mod deletions;
 mod examine;
 mod host;
 mod inbox;
+mod instant;
+mod jobs;
 mod known;
 mod logs;
 mod pending;
+mod reading;
 mod record;
 mod state;
 
-pub(crate) use examine::FILE_BYTES_MAX;
-pub(crate) use host::{Host, Note, Read, Upload, Uploaded};
+pub(crate) use host::{Host, Note};
 pub(crate) use inbox::Inbox;
+pub(crate) use jobs::{JobResult, run_jobs};
 pub(crate) use known::Known;
-pub(crate) use logs::{Lag, Touch};
-pub(crate) use pending::Job;
+pub(crate) use logs::{Lag, Touch, log_interval_ms};
+pub(crate) use pending::Pending;
+pub(crate) use reading::{Piece, Reader};
 pub(crate) use state::Cutter;
 
 use crate::error::Result;
 use crate::files::catalog::{Catalog, Change, Cut};
-use crate::files::entry::{Entry, Kind, Stat};
+use crate::files::entry::{Kind, Stat};
 use crate::files::name::Name;
 use deletions::{Deletions, Seen};
-use examine::TICK_MS_MAX;
 use highwater_base::planted::{Bug, active};
+use instant::Instant;
 use logs::TextLog;
-use pending::Pending;
 use state::Draft;
-use std::collections::BTreeSet;
-use std::io::{self, ErrorKind};
-
-/// After these passes, a further write to a file that the cut has does not keep it going.
-const STRICT_PASSES: u64 = 8;
-/// After these, only a path that is gone does: a noted commit may name it.
-const LENIENT_PASSES: u64 = 32;
-/// A program that deletes files without a pause must not keep a cut from ending.
-const PASSES_MAX: u64 = 128;
-
-/// The last pass of a cut.
-struct Instant<C> {
-    note: Note<C>,
-    time_ms: u64,
-    /// The last pass that has left nothing to the next cut.
-    stored_pass: u64,
-}
+use std::collections::{BTreeMap, BTreeSet};
 
 impl<H: Host> Cutter<H> {
     /// `known` has the local paths that the start has compared with the catalog.
@@ -60,7 +48,7 @@ impl<H: Host> Cutter<H> {
                 Lag::Everything => _ = host.inbox(|inbox| inbox.named_logs.insert(name.clone())),
                 Lag::AppendedText => {
                     // An earlier run has stored this file, so it is no upload under way.
-                    if let Some(log) = host.pin(name).ok().and_then(|(stat, pin)| TextLog::new(&stat, &pin)) {
+                    if let Some(log) = host.reader().pin(name).ok().and_then(|(stat, pin)| TextLog::new(&stat, &pin)) {
                         host.inbox(|inbox| inbox.text_logs.insert(name.clone(), log.closed()));
                     }
                 }
@@ -74,6 +62,7 @@ impl<H: Host> Cutter<H> {
             pending: Pending::default(),
             wait_bytes,
             sampled_logs: BTreeSet::new(),
+            unsent_times: BTreeMap::new(),
             is_closing: false,
             databases: BTreeSet::new(),
             deletions: Deletions::default(),
@@ -95,9 +84,30 @@ impl<H: Host> Cutter<H> {
         self.draft.other.push(change);
     }
 
-    /// Has the next cut store the logs that have changed.
+    /// Has the next cut record that a pending path was lost with its machine.
+    pub fn add_lost(&mut self, name: Name) {
+        let mut marks = vec![Change::Lost(name.clone(), self.catalog.whole.as_ref().map(|whole| whole.time_ms))];
+        marks.extend(self.catalog.torn.get(&name).cloned().map(Change::Torn));
+        self.draft.flaws.insert(name, marks);
+    }
+
+    /// Notes which files a process can write through a mapping.
+    pub fn set_mapped(&mut self, mapped: BTreeSet<Name>) {
+        for name in &mapped ^ &self.pending.mapped {
+            self.revisit(name);
+        }
+        self.pending.mapped = mapped;
+    }
+
+    pub fn count_changed_logs(&mut self) -> u64 {
+        self.host.inbox(|inbox| inbox.changed_logs.len() as u64)
+    }
+
+    /// Has the next cut store the logs and the times that have changed.
     pub fn add_logs(&mut self) {
-        for log in self.host.inbox(|inbox| std::mem::take(&mut inbox.changed_logs)) {
+        let logs = self.host.inbox(|inbox| std::mem::take(&mut inbox.changed_logs));
+        self.draft.sends_times |= !logs.is_empty() || !self.unsent_times.is_empty();
+        for log in logs {
             self.revisit(log);
         }
     }
@@ -113,7 +123,10 @@ impl<H: Host> Cutter<H> {
     /// Whether a cut would record something although no event has come.
     pub fn has_work(&self) -> bool {
         let is_replicated = self.awaited.as_ref().is_none_or(|(_, commits)| self.host.is_replicated(commits));
-        !self.draft.revisited.is_empty() || !self.draft.other.is_empty() || (is_replicated && self.awaits_commits())
+        !self.draft.revisited.is_empty()
+            || !self.draft.other.is_empty()
+            || self.draft.sends_times
+            || (is_replicated && self.awaits_commits())
     }
 
     /// Whether a response may be waiting for a deletion, or for a complete note.
@@ -131,25 +144,30 @@ impl<H: Host> Cutter<H> {
         self.draft.since_ms = since_ms;
         self.undo_deletions();
         let changes = std::mem::take(&mut self.draft.other);
-        let cut = Cut { since_ms, time_ms: self.host.now_ms(), stored_ms: self.host.latest_ms(), changes };
+        let cut = Cut { since_ms, time_ms: self.host.reader().now_ms(), stored_ms: self.host.latest_ms(), changes };
         if cut.changes.is_empty() { Ok(()) } else { self.host.append(&cut) }
     }
 
     /// Makes one cut. It includes the uploads in the background that have `finished`.
-    pub fn cut(&mut self, finished: Vec<(Job, io::Result<Uploaded>)>) -> Result<()> {
+    pub fn cut(&mut self, finished: Vec<JobResult>) -> Result<()> {
         let (first_pass, since_ms) = self.host.inbox(|inbox| (inbox.pass + 1, inbox.equal_ms));
         self.draft.at = Seen { first_pass, pass: first_pass };
         self.draft.since_ms = since_ms;
-        let Instant { note, time_ms, stored_pass } = loop {
+        let Instant { note, noted_pass, time_ms, stored_pass } = loop {
             let instant = self.find_instant()?;
             if active(Bug::FilesSendCommitsFirst) {
                 self.host.release(&instant.note.commits);
             }
-            self.upload_pinned()?;
+            self.check_pinned();
+            if self.draft.revisited.is_empty() {
+                self.upload_pinned()?;
+            }
             if self.draft.revisited.is_empty() {
                 break instant;
             }
-            self.draft.torn_reads += 1;
+            for file in self.draft.pinned.values_mut() {
+                file.reading.forget_check();
+            }
         };
         // After the passes, which show whether those files have changed again.
         for (job, result) in finished {
@@ -157,9 +175,14 @@ impl<H: Host> Cutter<H> {
         }
         assert!(self.draft.pinned.is_empty(), "the chunks of a cut are stored before its entries");
         self.host.require_in_place()?;
-        self.check_replication(&note);
+        self.check_replication(&note, noted_pass);
         let changes = self.take_changes();
+        // Invariant 8: the verdict is "not protected" before the stored state lacks a file, and until it no longer does.
+        if changes.iter().any(|it| matches!(it, Change::Pending(_))) && self.pending.names().next().is_some() {
+            self.host.report(&self.catalog, &self.pending);
+        }
         self.append(Cut { since_ms, time_ms, stored_ms: self.host.latest_ms(), changes })?;
+        self.host.report(&self.catalog, &self.pending);
 
         self.incomplete_since = if note.is_complete { None } else { self.incomplete_since.or(Some(first_pass)) };
         let deletions = self.deletions.awaited(self.oldest_pending()).map(|seen| seen.first_pass);
@@ -174,103 +197,18 @@ impl<H: Host> Cutter<H> {
         // Invariant 5: only now may a stream get a row that names one of these files.
         self.host.release(&note.commits);
         if note.is_complete && self.awaited.is_none() && !self.deletions.is_empty() {
-            self.awaited = Some((self.draft.at.pass, note.commits));
+            self.awaited = Some((noted_pass, note.commits));
         }
         self.draft = Draft::default();
         Ok(())
     }
 
-    /// Invariant 3: if no event follows a note, the files that were examined before it belong to its commits.
-    fn find_instant(&mut self) -> Result<Instant<H::Commits>> {
-        let mut stored_pass = 0;
-        let mut passes = 0;
-        loop {
-            passes += 1;
-            let note = self.host.note();
-            let time_ms = self.host.now_ms();
-            let (pass, events) = self.host.inbox(Inbox::begin_pass);
-            self.draft.at.pass = pass;
-            let mut changed = events.changed;
-            changed.append(&mut self.draft.revisited);
-            self.follow_databases(&note, &mut changed);
-            if let Some(lost_since_ms) = events.lost_since_ms {
-                self.known.distrust_changed_since(lost_since_ms.saturating_sub(TICK_MS_MAX));
-                changed.insert(Name::root());
-            }
-            // A file that is being written would otherwise keep every cut going.
-            let is_expected = |cutter: &Self| {
-                let is_examined = |name| passes > STRICT_PASSES && cutter.draft.pinned.contains_key(name);
-                changed.iter().all(|name| cutter.pending.is_uploading(name) || is_examined(name))
-            };
-            let was_expected = is_expected(self);
-            self.draft.has_missed = false;
-            self.examine(changed.clone())?;
-            if !events.has_new_members {
-                stored_pass = pass;
-            }
-            let is_quiet = (was_expected && is_expected(self)) || passes > LENIENT_PASSES;
-            let may_end = is_quiet && !self.draft.has_missed && !events.has_new_members;
-            if may_end || passes >= PASSES_MAX || active(Bug::FilesCutOnce) {
-                self.host.inbox(|inbox| inbox.events.has_new_members |= events.has_new_members);
-                return Ok(Instant { note, time_ms, stored_pass });
-            }
-        }
-    }
-
-    /// Adds the paths to `changed` that have become a database's, or have ceased to be.
-    fn follow_databases(&mut self, note: &Note<H::Commits>, changed: &mut BTreeSet<Name>) {
-        let before = std::mem::replace(&mut self.databases, note.databases.clone());
-        for name in before.symmetric_difference(&note.databases).chain(&note.departed) {
-            changed.insert(name.clone());
-            changed.extend(name.sidecars());
-        }
-        for name in note.departed.iter().filter(|name| !note.databases.contains(name)) {
-            self.deletions.successors.remove(name);
-            self.deletions.extend_run(self.draft.since_ms);
-            self.deletions.databases.insert(name.clone(), self.draft.at);
-        }
-        for name in note.databases.difference(&before) {
-            self.deletions.note_new_path();
-            self.deletions.databases.remove(name);
-            if self.catalog.deleted_databases.contains_key(name) {
-                self.deletions.successors.insert(name.clone(), self.draft.at);
-            }
-        }
-        // A new file that has proved to be no database must not bring the old one back.
-        self.deletions.successors.retain(|name, _| note.databases.contains(name));
-        if before != note.databases {
-            self.host.inbox(|inbox| inbox.databases.clone_from(&note.databases));
-        }
-        let is_last_gone = note.databases.is_empty() && !note.departed.is_empty();
-        if (is_last_gone || note.is_failing) && !active(Bug::FilesRecordWipe) {
-            self.undo_deletions();
-        }
-    }
-
-    fn finish_job(&mut self, job: &Job, result: io::Result<Uploaded>) {
-        if !self.pending.is_current(job) {
-            return;
-        }
-        match result {
-            Ok(Uploaded { stat, content, .. }) => {
-                self.pending.finish(job, true);
-                self.draft.marked.insert(job.name.clone());
-                self.draft.entries.insert(job.name.clone(), Entry { attributes: stat.attributes, content });
-            }
-            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) => {
-                self.pending.finish(job, false);
-                self.host.inbox(|inbox| inbox.events.changed.insert(job.name.clone()));
-            }
-            Err(error) => self.note_trouble(&job.name, &error),
-        }
-    }
-
-    fn check_replication(&mut self, note: &Note<H::Commits>) {
+    fn check_replication(&mut self, note: &Note<H::Commits>, noted_pass: u64) {
         if let Some((pass, _)) = self.awaited.take_if(|(_, commits)| self.host.is_replicated(commits)) {
             self.deletions.replicated_pass = self.deletions.replicated_pass.max(pass);
         }
         if note.is_complete && self.host.is_replicated(&note.commits) {
-            self.deletions.replicated_pass = self.draft.at.pass;
+            self.deletions.replicated_pass = noted_pass;
         }
     }
 

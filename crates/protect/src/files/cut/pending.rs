@@ -1,11 +1,17 @@
 //! The files that no response waits for: those that upload in the background, and those that cannot be read.
+//! While there is one, the stored state is not whole.
 
+use crate::files::catalog::Catalog;
+use crate::files::entry::Content;
 use crate::files::name::Name;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A file that is still being written waits for a pause of this length, but no longer than the second limit.
 const QUIET_MS: u64 = 500;
 const DELAY_MS_MAX: u64 = 10_000;
+/// After each job without a clean read, a busy file rests for one more step.
+const REST_STEP_MS: u64 = 1_000;
+const REST_MS_MAX: u64 = 10_000;
 const BATCH_FILES_MAX: usize = 256;
 const BATCH_BYTES_MAX: u64 = 128 << 20;
 
@@ -13,10 +19,15 @@ const BATCH_BYTES_MAX: u64 = 128 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     pub name: Name,
+    pub(super) previous: Option<Content>,
+    /// The file was written during its last read.
+    pub(super) is_changing: bool,
+    /// The run was closing when the job began.
+    pub(super) is_last: bool,
     id: u64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct File {
     bytes: u64,
     /// The first pass with a write that the catalog lacks. `None` if it was only found by the start.
@@ -26,6 +37,22 @@ struct File {
     job: Option<u64>,
     /// The first pass with a write after the start of that job.
     changed_in_pass: Option<u64>,
+    is_changing: bool,
+    /// How often in a row it has had no clean read.
+    failures: u64,
+    rests_until_ms: u64,
+}
+
+impl File {
+    fn is_busy(&self) -> bool {
+        self.failures > 0
+    }
+
+    fn is_due(&self, now_ms: u64) -> bool {
+        // A time that is further ahead shows that the clock was set back.
+        let has_come = |time_ms: u64, ahead_ms_max: u64| time_ms <= now_ms || time_ms > now_ms + ahead_ms_max;
+        has_come(self.due_ms, QUIET_MS) && has_come(self.rests_until_ms, REST_MS_MAX)
+    }
 }
 
 #[derive(Debug, Default)]
@@ -36,12 +63,16 @@ pub(crate) struct Pending {
     jobs: u64,
     /// Why each of these paths cannot be stored.
     pub troubles: BTreeMap<Name, String>,
+    /// The last cut has stored these, but has found no instant at which they were all as it read them.
+    pub unsettled: BTreeSet<Name>,
+    /// A process can write these through a mapping, which causes no event.
+    pub mapped: BTreeSet<Name>,
 }
 
 impl Pending {
     pub fn add(&mut self, name: &Name, bytes: u64, pass: Option<u64>, now_ms: u64) {
         let deadline_ms = pass.map_or(0, |_| now_ms + DELAY_MS_MAX);
-        let new = File { bytes, since_pass: pass, due_ms: 0, deadline_ms, job: None, changed_in_pass: None };
+        let new = File { bytes, deadline_ms, ..File::default() };
         let file = self.files.entry(name.clone()).or_insert(new);
         self.waiting.remove(&(file.bytes, name.clone()));
         file.bytes = bytes;
@@ -52,6 +83,40 @@ impl Pending {
         } else {
             self.waiting.insert((bytes, name.clone()));
         }
+    }
+
+    /// Notes that a pending file has had no clean read.
+    pub fn note_busy(&mut self, name: &Name, now_ms: u64) {
+        let file = self.files.get_mut(name).expect("it is pending");
+        file.failures += 1;
+        file.is_changing = true;
+        file.rests_until_ms = now_ms + (file.failures * REST_STEP_MS).min(REST_MS_MAX);
+    }
+
+    pub fn is_busy(&self, name: &Name) -> bool {
+        self.files.get(name).is_some_and(File::is_busy)
+    }
+
+    pub fn busy(&self) -> impl Iterator<Item = &Name> {
+        self.files.iter().filter(|(_, file)| file.is_busy()).map(|(name, _)| name).chain(&self.unsettled)
+    }
+
+    /// Whether the catalog must mark the path as pending.
+    pub fn needs_mark(&self, name: &Name) -> bool {
+        self.contains(name) || self.unsettled.contains(name) || self.mapped.contains(name)
+    }
+
+    /// Every path that [needs a mark](Self::needs_mark).
+    pub fn names(&self) -> impl Iterator<Item = &Name> {
+        let stored = self.mapped.union(&self.unsettled).filter(|name| !self.contains(name));
+        self.troubles.keys().chain(stored).chain(self.files.keys())
+    }
+
+    /// The uploads that have waited longest, and that can be expected to end.
+    pub fn oldest_uploads(&self, count: usize) -> Vec<Name> {
+        let mut uploads = Vec::from_iter(self.files.iter().filter(|(_, file)| !file.is_busy()));
+        uploads.sort_by_key(|(_, file)| file.since_pass);
+        uploads.into_iter().take(count).map(|(name, _)| name.clone()).collect()
     }
 
     /// The result of its job is then ignored.
@@ -74,25 +139,31 @@ impl Pending {
         self.files.iter().map(|(name, file)| (name, file.bytes))
     }
 
+    /// A busy file may stay pending for good, so it holds back no deletion.
     pub fn oldest_pass(&self) -> Option<u64> {
-        self.files.values().filter_map(|file| file.since_pass).min()
+        self.files.values().filter(|file| !file.is_busy()).filter_map(|file| file.since_pass).min()
     }
 
     /// Starts the uploads that are due.
-    pub fn next_batch(&mut self, now_ms: u64, is_closing: bool) -> Vec<Job> {
+    pub fn next_batch(&mut self, catalog: &Catalog, now_ms: u64, is_closing: bool) -> Vec<Job> {
         let mut batch = Vec::new();
         let mut batch_bytes = 0;
-        // A time that is further ahead shows that the clock was set back.
-        let is_due = |file: &File| is_closing || file.due_ms <= now_ms || file.due_ms > now_ms + QUIET_MS;
+        let is_due = |file: &File| is_closing || file.is_due(now_ms);
         for (bytes, name) in self.waiting.iter().filter(|(_, name)| is_due(&self.files[name])).take(BATCH_FILES_MAX) {
             batch_bytes += bytes;
             if batch_bytes > BATCH_BYTES_MAX && !batch.is_empty() {
                 break;
             }
             self.jobs += 1;
-            batch.push(Job { name: name.clone(), id: self.jobs });
+            batch.push(Job {
+                name: name.clone(),
+                previous: catalog.entries.get(name).map(|entry| entry.content.clone()),
+                is_changing: self.files[name].is_changing,
+                is_last: is_closing,
+                id: self.jobs,
+            });
         }
-        for Job { name, id } in &batch {
+        for Job { name, id, .. } in &batch {
             let file = self.files.get_mut(name).expect("it was waiting");
             file.job = Some(*id);
             file.deadline_ms = now_ms + DELAY_MS_MAX;
@@ -110,6 +181,10 @@ impl Pending {
     pub fn finish(&mut self, job: &Job, is_stored: bool) {
         let file = self.files.get_mut(&job.name).expect("the job is current");
         file.job = None;
+        file.is_changing = file.changed_in_pass.is_some();
+        if is_stored {
+            file.failures = 0;
+        }
         match file.changed_in_pass.take() {
             None if is_stored => return self.remove(&job.name),
             pass if is_stored => file.since_pass = pass,

@@ -10,6 +10,30 @@ use std::collections::BTreeSet;
 
 impl<H: Host> Cutter<H> {
     pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        let changes = self.gather_changes();
+        let touched = Vec::from_iter(changes.iter().filter_map(|change| match change {
+            Change::Put(name, entry) if self.is_only_touched(name, entry) => Some((name.clone(), entry.clone())),
+            _ => None,
+        }));
+        for (name, entry) in touched.iter().filter(|(_, it)| it.content.kind() == Kind::File && it.content.bytes() == 0)
+        {
+            self.host.inbox(|inbox| inbox.empty_files.insert(name.clone(), entry.attributes));
+        }
+        // Invariant 9: a program that touches a file for each request would otherwise pay an upload for every read.
+        if touched.len() == changes.len() && !self.draft.sends_times && !self.is_closing {
+            self.unsent_times.extend(touched);
+            return Vec::new();
+        }
+        let earlier = std::mem::take(&mut self.unsent_times).into_iter();
+        earlier.map(|(name, entry)| Change::Put(name, entry)).chain(changes).collect()
+    }
+
+    fn is_only_touched(&self, name: &Name, Entry { attributes, content }: &Entry) -> bool {
+        let is_same = |stored: &Entry| stored.content == *content && stored.attributes.equal_but_for_time(attributes);
+        self.catalog.entries.get(name).is_some_and(is_same) && !self.catalog.pending.contains(name)
+    }
+
+    fn gather_changes(&mut self) -> Vec<Change> {
         let mut changes = std::mem::take(&mut self.draft.other);
         let mut due = self.deletions.take_due(self.oldest_pending());
         self.draft.entries.retain(|name, entry| self.catalog.entries.get(name) != Some(entry));
@@ -26,7 +50,7 @@ impl<H: Host> Cutter<H> {
         let mut marks = Vec::new();
         for name in std::mem::take(&mut self.draft.marked).into_iter().filter(|name| !name.is_root()) {
             let is_marked = self.catalog.pending.contains(&name) && !entries.contains_key(&name);
-            match (self.pending.contains(&name), is_marked) {
+            match (self.pending.needs_mark(&name), is_marked) {
                 (true, false) if !active(Bug::FilesHidePending) => marks.push(Change::Pending(name)),
                 // The mark of a deleted file goes with its entry, because a row may name it until then.
                 (false, true) if !self.deletions.files.contains_key(&name) => {
@@ -36,14 +60,17 @@ impl<H: Host> Cutter<H> {
             }
         }
         changes.extend(entries.into_iter().map(|(name, entry)| Change::Put(name, entry)));
-        changes.extend(marks);
         for name in due.files {
             if let Some(entry) = self.catalog.entries.get(&name) {
                 let large_since = self.deletions.remember(name.clone(), Some(entry.clone()));
                 self.undo_time_ms = self.undo_time_ms.or(large_since);
             }
+            // The removal would end its mark.
+            marks.extend(self.pending.unsettled.get(&name).cloned().map(Change::Pending));
             changes.push(Change::Remove(name));
         }
+        changes.extend(marks);
+        changes.extend(std::mem::take(&mut self.draft.flaws).into_values().flatten());
         for name in due.databases.into_iter().filter(|_| !active(Bug::FilesKeepDatabases)) {
             self.deletions.remember(name.clone(), None);
             changes.push(Change::DeleteDatabase(name, self.host.latest_ms()));

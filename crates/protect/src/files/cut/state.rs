@@ -1,9 +1,10 @@
 //! What the cuts remember, and what one of them gathers.
 
 use super::deletions::{Deletions, Seen};
-use super::host::{Host, Upload};
+use super::host::{Host, PinOf};
 use super::known::Known;
 use super::pending::Pending;
+use super::reading::Reading;
 use crate::files::catalog::{Catalog, Change};
 use crate::files::entry::{Content, Entry, Stamp};
 use crate::files::name::Name;
@@ -20,6 +21,8 @@ pub(crate) struct Cutter<H: Host> {
     pub(super) wait_bytes: u64,
     /// The logs of which a cut has compared only the ends.
     pub sampled_logs: BTreeSet<Name>,
+    /// The entries of which only the time has changed. They go with a later cut.
+    pub unsent_times: BTreeMap<Name, Entry>,
     pub(super) is_closing: bool,
     pub(super) databases: BTreeSet<Name>,
     pub(super) deletions: Deletions,
@@ -27,16 +30,23 @@ pub(crate) struct Cutter<H: Host> {
     pub(super) awaited: Option<(u64, H::Commits)>,
     /// The first pass of the cuts whose notes were incomplete.
     pub(super) incomplete_since: Option<u64>,
-    pub(super) draft: Draft<H::Pin>,
+    pub(super) draft: Draft<PinOf<H>>,
     /// A time before a large deletion, which the log should name.
     pub undo_time_ms: Option<u64>,
+}
+
+/// A file that a pass has read once.
+pub(super) struct Examined<P> {
+    pub reading: Reading<P>,
+    /// The file is the stored one, and has at most grown.
+    pub is_continued: bool,
 }
 
 /// The next cut.
 pub(super) struct Draft<P> {
     pub at: Seen,
     pub since_ms: u64,
-    pub pinned: BTreeMap<Name, Upload<P>>,
+    pub pinned: BTreeMap<Name, Examined<P>>,
     pub entries: BTreeMap<Name, Entry>,
     /// The paths whose pending mark may have to change.
     pub marked: BTreeSet<Name>,
@@ -48,9 +58,18 @@ pub(super) struct Draft<P> {
     /// The current pass has found a path gone.
     pub has_missed: bool,
     /// How long it has waited for files that are empty, and for those that grow.
-    pub paused_ms: u64,
+    pub emptied_ms: u64,
     pub followed_ms: u64,
-    pub torn_reads: u32,
+    /// When each file first had a torn read.
+    pub torn: BTreeMap<Name, u64>,
+    /// The passes need the program stopped, if `--files-pause` allows that.
+    pub wants_pause: bool,
+    /// What the current pass has read, or found gone.
+    pub seen: BTreeSet<Name>,
+    /// The marks of torn and lost files, which follow the entries.
+    pub flaws: BTreeMap<Name, Vec<Change>>,
+    /// The cut is recorded even if only times have changed.
+    pub sends_times: bool,
 }
 
 impl<P> Default for Draft<P> {
@@ -65,9 +84,13 @@ impl<P> Default for Draft<P> {
             revisited: BTreeSet::new(),
             moved: BTreeMap::new(),
             has_missed: false,
-            paused_ms: 0,
+            emptied_ms: 0,
             followed_ms: 0,
-            torn_reads: 0,
+            torn: BTreeMap::new(),
+            wants_pause: false,
+            seen: BTreeSet::new(),
+            flaws: BTreeMap::new(),
+            sends_times: false,
         }
     }
 }
@@ -80,5 +103,7 @@ impl<P> Draft<P> {
     pub fn discard(&mut self, name: &Name) {
         self.pinned.remove(name);
         self.entries.remove(name);
+        self.flaws.remove(name);
+        self.seen.insert(name.clone());
     }
 }

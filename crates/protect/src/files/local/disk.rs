@@ -1,11 +1,14 @@
 //! Reads the paths that the catalog covers. It follows no symbolic link.
 
+use super::spool::{Spooled, read_range};
 use crate::files::entry::{Attributes, Content, Kind, Pinned, Stamp, Stat, hash, ranges};
 use crate::files::name::{Name, TEMPORARY_PREFIX};
 use crate::tree::classify::{CAPTURE_SUFFIX, bound_by, captured_by, is_captures_name, is_gone};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
+use percent_encoding::percent_decode_str;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::fs::{File, Metadata};
 use std::io::{self, ErrorKind, Read as _};
 use std::ops::Range;
@@ -22,7 +25,7 @@ const PROGRESS_PATHS: usize = 50_000;
 pub(crate) struct Disk {
     pub root: PathBuf,
     pub excluded: Vec<String>,
-    /// The folders of other protected directories.
+    /// The folders of other protected directories, and of buckets.
     pub foreign: BTreeSet<PathBuf>,
 }
 
@@ -40,6 +43,7 @@ pub(crate) struct Scan {
 pub(crate) enum Pin {
     Bytes(Vec<u8>),
     Open(File),
+    Spooled(Spooled),
 }
 
 fn nanoseconds(seconds: i64, fraction: i64) -> i64 {
@@ -64,6 +68,15 @@ pub(crate) fn stat_of(found: &Metadata) -> Option<Stat> {
 }
 
 impl Disk {
+    /// Leaves out a `file://` bucket that is inside the directory, because storing it would change it again.
+    pub fn leave_out_bucket(&mut self, url: &str) {
+        let Some(encoded) = url.strip_prefix("file://") else { return };
+        let path = PathBuf::from(OsString::from_vec(percent_decode_str(encoded).collect()));
+        // A new bucket may not have its folder yet.
+        let real = path.ancestors().find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)));
+        self.foreign.extend(real.filter(|folder| folder.starts_with(&self.root) && *folder != self.root));
+    }
+
     pub fn path(&self, name: &Name) -> PathBuf {
         if name.is_root() { self.root.clone() } else { self.root.join(name.path()) }
     }
@@ -132,13 +145,9 @@ impl Disk {
     }
 
     pub fn pin(&self, name: &Name) -> io::Result<(Stat, Pin)> {
-        let (mut stat, file) = self.open(name)?;
-        if stat.stamp.bytes > READ_AT_ONCE_BYTES {
-            return Ok((stat, Pin::Open(file)));
-        }
-        let mut bytes = Vec::with_capacity(stat.stamp.bytes as usize);
-        stat.stamp.bytes = file.take(stat.stamp.bytes).read_to_end(&mut bytes)? as u64;
-        Ok((stat, Pin::Bytes(bytes)))
+        let (stat, file) = self.open(name)?;
+        let copy = if stat.stamp.bytes <= READ_AT_ONCE_BYTES { copy_if_steady(&file, stat.stamp.bytes)? } else { None };
+        Ok((stat, copy.map_or(Pin::Open(file), Pin::Bytes)))
     }
 
     /// Reads the path, and compares it.
@@ -196,6 +205,18 @@ impl Disk {
     }
 }
 
+/// `None` unless two reads agree, and end at `length`.
+fn copy_if_steady(file: &File, length: u64) -> io::Result<Option<Vec<u8>>> {
+    let read = || {
+        let mut bytes = vec![0; length as usize + 1];
+        let count = file.read_at(&mut bytes, 0)?;
+        bytes.truncate(count);
+        io::Result::Ok(bytes)
+    };
+    let bytes = read()?;
+    Ok((bytes.len() as u64 == length && bytes == read()?).then_some(bytes))
+}
+
 /// These errors say that the path has become something else since it was examined.
 pub(crate) fn as_changed(error: io::Error) -> io::Error {
     let has_changed = matches!(error.raw_os_error(), Some(libc::ENOTDIR | libc::ELOOP | libc::ENXIO));
@@ -206,21 +227,12 @@ impl Pinned for Pin {
     fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
         match self {
             Self::Bytes(bytes) => Pinned::read(bytes, range),
-            Self::Open(file) => {
-                let mut bytes = vec![0; (range.end - range.start) as usize];
-                file.read_exact_at(&mut bytes, range.start)?;
-                Ok(bytes)
-            }
+            Self::Open(file) => read_range(file, range),
+            Self::Spooled(copy) => copy.read(range),
         }
     }
-}
 
-impl Pin {
-    /// Whether it was written since `before` without growing. What precedes an append is still a version of the file.
-    pub fn was_rewritten(&self, before: &Stat) -> bool {
-        let Self::Open(file) = self else { return false };
-        let now = file.metadata().ok().as_ref().and_then(stat_of).map_or(before.stamp, |now| now.stamp);
-        now.bytes < before.stamp.bytes
-            || (now.bytes == before.stamp.bytes && now.modified_ns != before.stamp.modified_ns)
+    fn is_copy(&self) -> bool {
+        !matches!(self, Self::Open(_))
     }
 }

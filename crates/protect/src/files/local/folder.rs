@@ -7,7 +7,7 @@ use crate::files::catalog::WriterId;
 use crate::files::name::Name;
 use crate::tree::classify::{PRIVATE_FOLDER, PRIVATE_RECORD};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown, lchown};
@@ -19,8 +19,6 @@ const VERSION: u32 = 1;
 const CUTS: &str = "cuts";
 const INDEX: &str = "index";
 const STATUS: &str = "status.json";
-/// A run deletes it once it has stored what changed before.
-const FLUSH: &str = "flush";
 const LOST: &str = "lost";
 /// A program that has moved the folder away may be about to move another in, which a new one would fail.
 const REBUILD_DELAY: Duration = Duration::from_secs(30);
@@ -67,10 +65,33 @@ pub struct Status {
     pub condition: Option<String>,
     /// Where a start has put local files that it could not keep.
     pub lost: Option<String>,
+    /// Up to 1,000 paths that are torn, or whose upload was lost with its machine, and what each lacks.
+    pub incomplete: BTreeMap<String, String>,
+    /// If a path is pending or incomplete, the time of the last whole state.
+    pub whole_time_ms: Option<u64>,
 }
 
-pub(crate) fn flush_request(root: &Path) -> PathBuf {
-    root.join(PRIVATE_FOLDER).join(FLUSH)
+/// What a command asks of a run, by creating a file. The run deletes that after its cut.
+#[derive(Clone, Copy)]
+pub(crate) enum Request {
+    Flush,
+    Dismiss,
+}
+
+impl Request {
+    pub fn file(self, root: &Path) -> PathBuf {
+        root.join(PRIVATE_FOLDER).join(match self {
+            Self::Flush => "flush",
+            Self::Dismiss => "dismiss",
+        })
+    }
+
+    fn send(self, root: &Path) -> io::Result<PathBuf> {
+        match File::create_new(self.file(root)) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(self.file(root)),
+        }
+    }
 }
 
 pub(crate) fn boot() -> String {
@@ -113,10 +134,14 @@ impl Status {
     /// # Errors
     /// That file cannot be created.
     pub fn request_flush(root: &Path) -> io::Result<PathBuf> {
-        match File::create_new(flush_request(root)) {
-            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
-            _ => Ok(flush_request(root)),
-        }
+        Request::Flush.send(root)
+    }
+
+    /// Like [`Self::request_flush`], and asks it to stop reporting the uploads that were lost.
+    /// # Errors
+    /// That file cannot be created.
+    pub fn request_dismissal(root: &Path) -> io::Result<PathBuf> {
+        Request::Dismiss.send(root)
     }
 }
 
@@ -151,6 +176,8 @@ impl Folder {
             folder.lock(timeout).map_err(folder.failure())?;
             // The last run's must not pass for this one's.
             drop(fs::remove_file(folder.path.join(STATUS)));
+            // This start may find losses that the operator has not seen.
+            drop(fs::remove_file(Request::Dismiss.file(root)));
             let cuts = fs::read(folder.path.join(CUTS)).unwrap_or_default();
             folder.cuts = cuts.first_chunk().map_or(0, |cuts| u64::from_le_bytes(*cuts));
             folder.record = Record::of(root);

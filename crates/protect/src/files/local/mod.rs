@@ -9,3 +9,4 @@ pub(crate) mod index;
 pub(crate) mod install;
 pub(crate) mod mounts;
 pub(crate) mod plan;
+pub(crate) mod spool;

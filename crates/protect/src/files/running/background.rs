@@ -1,25 +1,27 @@
 //! Uploads pending files beside the cuts.
 
 use super::host::OsHost;
+use super::reader::OsReader;
 use crate::error::{Error, Result};
-use crate::files::barrier::Barrier;
-use crate::files::cut::{Cutter, FILE_BYTES_MAX, Job, Read, Upload, Uploaded};
-use crate::files::entry::Content;
-use crate::files::local::disk::Pin;
-use crate::files::store::transfer;
-use crate::files::store::writer::{Lease, Writer};
+use crate::files::catalog::Change;
+use crate::files::cut::{Cutter, JobResult, run_jobs};
+use crate::files::handover::ANNOUNCE_INTERVAL;
+use crate::files::store::writer::Lease;
 use crate::files::system::now_ms;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::{Duration, Instant};
 
 /// One batch keeps the link busy while the other ends, and one huge file does not hold up all others.
 const BATCHES_MAX: usize = 2;
+const ANNOUNCED_NAMES_MAX: usize = 16;
+/// Uploads that store nothing for this long no longer keep a new machine waiting.
+const STALL: Duration = Duration::from_secs(120);
 
 #[derive(Default)]
 pub(super) struct Finished {
-    pub files: Vec<(Job, io::Result<Uploaded>)>,
+    pub files: Vec<JobResult>,
     /// They must outlive the cut that records the files.
     pub leases: Vec<Arc<Lease>>,
 }
@@ -29,17 +31,36 @@ pub(super) struct Background {
     running: Vec<Arc<Lease>>,
     sender: Sender<Result<Finished>>,
     results: Receiver<Result<Finished>>,
+    announced_at: Instant,
+    /// What the running batches had stored, and since when.
+    progress: (u64, Instant),
 }
 
 impl Background {
     pub fn new() -> Self {
         let (sender, results) = channel();
-        Self { running: Vec::new(), sender, results }
+        Self { running: Vec::new(), sender, results, announced_at: Instant::now(), progress: (0, Instant::now()) }
     }
 
     /// What the running batches have stored so far.
     pub fn done_bytes(&self) -> u64 {
         self.running.iter().map(|lease| lease.bytes.load(std::sync::atomic::Ordering::SeqCst)).sum()
+    }
+
+    /// Repeats the marks of uploads that make progress, so that a new machine waits for them.
+    pub fn announce(&mut self, cutter: &mut Cutter<OsHost>) {
+        let (now, done_bytes) = (Instant::now(), self.done_bytes());
+        if self.running.is_empty() || self.progress.0 != done_bytes {
+            self.progress = (done_bytes, now);
+        }
+        if cutter.pending.uploads().len() == 0 {
+            self.announced_at = now;
+        } else if self.announced_at.elapsed() >= ANNOUNCE_INTERVAL && self.progress.1.elapsed() < STALL {
+            self.announced_at = now;
+            for name in cutter.pending.oldest_uploads(ANNOUNCED_NAMES_MAX) {
+                cutter.add_change(Change::Pending(name));
+            }
+        }
     }
 
     /// Returns the uploads that have ended, and starts those that are due.
@@ -52,18 +73,16 @@ impl Background {
             finished.leases.extend(leases);
         }
         while self.running.len() < BATCHES_MAX {
-            let jobs = cutter.pending.next_batch(now_ms(), is_closing);
+            let jobs = cutter.pending.next_batch(&cutter.catalog, now_ms(), is_closing);
             if jobs.is_empty() {
                 break;
             }
-            let previous = |job: &Job| cutter.catalog.entries.get(&job.name).map(|entry| entry.content.clone());
-            let jobs = Vec::from_iter(jobs.into_iter().map(|job| (previous(&job), job)));
-            let (barrier, writer, sender) =
-                (cutter.host.shared.barrier.clone(), cutter.host.writer.clone(), self.sender.clone());
-            let lease = writer.lease();
-            self.running.push(lease.clone());
+            let (barrier, sender) = (cutter.host.shared.barrier.clone(), self.sender.clone());
+            let mut reader = OsReader::new(&cutter.host.shared, &cutter.host.writer);
+            self.running.push(reader.lease.clone());
+            let upload = move || Ok(Finished { files: run_jobs(&mut reader, jobs)?, leases: vec![reader.lease] });
             let work = move || {
-                let result = catch_unwind(AssertUnwindSafe(|| upload(&barrier, &writer, lease, jobs)));
+                let result = catch_unwind(AssertUnwindSafe(upload));
                 // The run may have ended.
                 drop(sender.send(
                     result.unwrap_or_else(|_| Err(Error::Other("an internal error ended an upload".to_owned()))),
@@ -74,27 +93,4 @@ impl Background {
         }
         Ok(finished)
     }
-}
-
-fn upload(
-    barrier: &Barrier,
-    writer: &Writer,
-    lease: Arc<Lease>,
-    jobs: Vec<(Option<Content>, Job)>,
-) -> Result<Finished> {
-    let (mut files, mut opened, mut uploads) = (Vec::new(), Vec::new(), Vec::new());
-    for (previous, job) in jobs {
-        match barrier.disk.open(&job.name) {
-            Ok((stat, _)) if stat.stamp.bytes > FILE_BYTES_MAX => {
-                files.push((job, Err(io::ErrorKind::FileTooLarge.into())))
-            }
-            Ok((stat, file)) => {
-                opened.push(job);
-                uploads.push(Upload { stat, pin: Pin::Open(file), previous, read: Read::Whole });
-            }
-            Err(error) => files.push((job, Err(error))),
-        }
-    }
-    files.extend(opened.into_iter().zip(transfer::upload(writer, &lease, &uploads)?));
-    Ok(Finished { files, leases: vec![lease] })
 }

@@ -2,13 +2,14 @@
 
 use super::background::Background;
 use super::host::OsHost;
-use super::shared::{Members, Shared, Summary};
-use super::upkeep;
+use super::reader::OsReader;
+use super::shared::{Members, Shared};
+use super::{mappings, upkeep};
 use crate::error::Result;
 use crate::files::catalog::Change;
-use crate::files::cut::{Cutter, Host as _};
+use crate::files::cut::{Cutter, Host as _, log_interval_ms};
 use crate::files::entry::Kind;
-use crate::files::local::folder::{boot, flush_request};
+use crate::files::local::folder::{Request, boot};
 use crate::files::local::index::Index;
 use crate::files::local::plan::Origin;
 use crate::files::name::Name;
@@ -17,8 +18,7 @@ use crate::files::store::writer::is_final;
 use crate::files::system::{now_ms, show_time};
 use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
-use highwater_client::code::Code;
-use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Pacer, Retention, key_flag, quoted};
+use highwater_sqlite::capture::{Event, FileGuard as _, Pacer, Retention, key_flag, quoted};
 use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -38,7 +38,10 @@ const INDEX_INTERVAL: Duration = Duration::from_secs(60);
 const CLOCK_TICK_MS: u64 = 20;
 /// A first start with no more files than this, and no more than `--files-wait` in all, leaves none pending.
 const FEW_FILES: usize = 256;
-const PENDING_NAMES_MAX: usize = 1_000;
+/// A server's limit for one stream.
+const SERVER_CHUNKS_MAX: u64 = 1 << 19;
+/// Without a window, logs are paced as for this one, and slow down as the chunks run out.
+const ENDLESS_WINDOW_MS: u64 = 30 * 24 * 3_600_000;
 
 struct Cutting {
     cutter: Cutter<OsHost>,
@@ -49,6 +52,7 @@ struct Cutting {
     pacer: Pacer,
     cut_at: Instant,
     chores_at: Instant,
+    logs_at: Instant,
     /// When the index was saved, and after how many cuts.
     indexed: Option<(Instant, u64)>,
     recheck_from: Name,
@@ -76,6 +80,8 @@ pub(super) fn run(
     let cutter = new_cutter(opening, shared.clone(), members);
     let (kept, writer) = (shared.clone(), cutter.host.writer.clone());
     std::thread::Builder::new().name("collection".into()).spawn(move || upkeep::run(&kept, &writer))?;
+    let scanned = shared.clone();
+    std::thread::Builder::new().name("mappings".into()).spawn(move || mappings::run(&scanned))?;
     let mut cutting = Cutting {
         cutter,
         shared,
@@ -85,6 +91,7 @@ pub(super) fn run(
         pacer: Pacer::default(),
         cut_at: Instant::now(),
         chores_at: Instant::now(),
+        logs_at: Instant::now(),
         indexed: None,
         recheck_from: Name::root(),
         pending_bytes: 0,
@@ -101,8 +108,8 @@ fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Member
     let catalog = opening.take_catalog();
     let Opening { reconciled, config, origin, .. } = opening;
     let writer = shared.barrier.writer.get().expect("the catalog is claimed").clone();
-    let (lease, cuts) = (writer.lease(), catalog.cuts);
-    let host = OsHost { shared, members, writer, lease, config: config.clone(), cuts };
+    let (reader, cuts) = (OsReader::new(&shared, &writer), catalog.cuts);
+    let host = OsHost { shared, members, writer, reader, config: config.clone(), cuts };
     let mut cutter = Cutter::new(host, catalog, reconciled.known, config.wait_bytes.unwrap_or(u64::MAX));
     if let Some(wait_bytes) = config.wait_bytes {
         let bytes: u64 = reconciled.unstored.iter().map(|(_, stat)| stat.stamp.bytes).sum();
@@ -113,6 +120,9 @@ fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Member
                 cutter.add_found(name, stat);
             }
         }
+    }
+    for name in reconciled.lost {
+        cutter.add_lost(name);
     }
     for change in reconciled.changes {
         cutter.add_change(change);
@@ -132,7 +142,12 @@ impl Cutting {
             if self.chores_at.elapsed() >= CHORE_INTERVAL {
                 self.do_chores()?;
             }
-            self.serve_flush()?;
+            self.serve_requests()?;
+            self.background.announce(&mut self.cutter);
+            let scan = self.shared.mappings.locked().take();
+            if let Some(found) = scan {
+                mappings::follow(&mut self.cutter, &found);
+            }
             let may_cut = barrier.is_awaited() || self.cut_at.elapsed() >= CUT_INTERVAL;
             let has_events = barrier.inbox(|inbox| !inbox.events.is_empty());
             self.step(may_cut && (has_events || self.cutter.has_work()), false)?;
@@ -144,14 +159,20 @@ impl Cutting {
         Ok(())
     }
 
-    fn serve_flush(&mut self) -> Result<()> {
-        let request = flush_request(&self.shared.barrier.disk.root);
-        if request.exists() {
-            self.cutter.add_logs();
+    fn serve_requests(&mut self) -> Result<()> {
+        for request in [Request::Flush, Request::Dismiss] {
+            let file = request.file(&self.shared.barrier.disk.root);
+            if !file.exists() {
+                continue;
+            }
+            match request {
+                Request::Flush => self.cutter.add_logs(),
+                Request::Dismiss => self.cutter.add_change(Change::DismissLosses),
+            }
             self.step(true, false)?;
             self.shared.publish();
             // After a failure, the caller times out.
-            drop(std::fs::remove_file(request));
+            drop(std::fs::remove_file(file));
         }
         Ok(())
     }
@@ -177,14 +198,15 @@ impl Cutting {
         }
         self.shared.barrier.has_cut.notify_all();
         drop(finished.leases);
-        self.cutter.host.lease = self.cutter.host.writer.lease();
+        self.cutter.host.reader.lease = self.cutter.host.writer.lease();
         self.cut_at = Instant::now();
         if let Some(time_ms) = self.cutter.undo_time_ms.take() {
             let (url, time) = (&self.shared.url, show_time(time_ms));
             let command = format!("highwater db restore {} undone/ --at {time}{}", quoted(url), key_flag(url));
             log!("many files were deleted. If that was a mistake, `{command}` restores the directory as it was before");
         }
-        self.summarize();
+        self.pending_bytes = self.cutter.pending.uploads().map(|(_, bytes)| bytes).sum();
+        self.show_progress();
         Ok(())
     }
 
@@ -197,7 +219,22 @@ impl Cutting {
         self.follow_retention();
         upkeep::expire_database(&mut self.cutter);
         self.look_for_changes(RECHECKS_PER_CHORE);
+        if self.logs_at.elapsed() >= self.log_interval() {
+            self.logs_at = Instant::now();
+            self.cutter.add_logs();
+        }
         Ok(())
+    }
+
+    /// Busy logs must not use up the chunks of a server's stream. A bucket has no such limit.
+    fn log_interval(&mut self) -> Duration {
+        let writer = &self.cutter.host.writer;
+        if !writer.store.remote.stream().transport().has_server {
+            return Duration::ZERO;
+        }
+        let free = SERVER_CHUNKS_MAX.saturating_sub(writer.stored.locked().len() as u64);
+        let window_ms = self.cutter.catalog.retention_ms.unwrap_or(ENDLESS_WINDOW_MS);
+        Duration::from_millis(log_interval_ms(self.cutter.count_changed_logs(), window_ms, free))
     }
 
     /// Files are kept for as long as any database, whose old rows may name them.
@@ -229,54 +266,26 @@ impl Cutting {
             }
         }
         self.recheck_from = paths.next().map_or_else(Name::root, |(name, _)| name.clone());
-        for name in changed {
+        // A log that has an event is sent at its own pace.
+        let announced = self.shared.barrier.inbox(|inbox| inbox.changed()).unwrap_or_default();
+        for name in changed.into_iter().filter(|name| !announced.contains(name)) {
             cutter.revisit(name);
         }
-        cutter.add_logs();
     }
 
     fn save_index(&mut self) {
-        let Cutter { known, catalog, pending, sampled_logs, .. } = &self.cutter;
+        let Cutter { known, catalog, pending, sampled_logs, unsent_times, .. } = &self.cutter;
         let saved_ms = now_ms();
         let Some(changed) = self.shared.barrier.inbox(|inbox| inbox.changed()) else { return };
         let stored = known.paths().iter().filter(|(name, version)| {
             let is_settled = version.is_trusted && version.stamp.changed_ms() + CLOCK_TICK_MS <= saved_ms;
-            is_settled && !pending.contains(name) && !changed.contains(name) && !sampled_logs.contains(name)
+            let lags = changed.contains(name) || sampled_logs.contains(name) || unsent_times.contains_key(name);
+            is_settled && !pending.needs_mark(name) && !lags
         });
         let files = stored.filter_map(|(name, version)| Some((name, version.stamp, catalog.entries.get(name)?)));
         let index = Index::encode(&boot(), saved_ms, files);
         self.shared.folder.locked().save_index(&index);
         self.indexed = Some((Instant::now(), catalog.cuts));
-    }
-
-    fn summarize(&mut self) {
-        let Cutter { catalog, pending, .. } = &self.cutter;
-        let names = pending.troubles.keys().chain(pending.uploads().map(|(name, _)| name));
-        let condition = match (pending.troubles.first_key_value(), pending.uploads().next()) {
-            (Some((name, why)), _) => {
-                let count = pending.troubles.len();
-                let text =
-                    format!("{count} path(s) cannot be stored, such as {name}: {why}. Correct that, or use --exclude");
-                Some(Condition::coded(Code::FilesUnreadable, text))
-            }
-            (None, Some((name, _))) => {
-                let text = format!("{} file(s) are still uploading, such as {name}", pending.uploads().len());
-                Some(Condition::coded(Code::FilesPending, text))
-            }
-            (None, None) => None,
-        };
-        *self.shared.summary.locked() = Some(Summary {
-            paths: catalog.entries.len() as u64,
-            pending: names.take(PENDING_NAMES_MAX).map(Name::to_string).collect(),
-            pending_count: (pending.troubles.len() + pending.uploads().len()) as u64,
-            condition,
-            retention_ms: catalog.retention_ms,
-        });
-        self.pending_bytes = pending.uploads().map(|(_, bytes)| bytes).sum();
-        if self.pending_bytes > 0 && self.pending_total == 0 {
-            self.shared.publish();
-        }
-        self.show_progress();
     }
 
     fn show_progress(&mut self) {
@@ -292,6 +301,10 @@ impl Cutting {
         self.recheck_from = Name::root();
         self.cutter.begin_closing();
         self.look_for_changes(usize::MAX);
+        self.cutter.add_logs();
+        if !self.cutter.pending.mapped.is_empty() {
+            mappings::follow(&mut self.cutter, &mappings::scan());
+        }
         self.follow_retention();
         self.store_the_rest()?;
         // The machine may be discarded next, and only its files can replace a lost chunk. An outage hides none.
@@ -315,6 +328,7 @@ impl Cutting {
         self.step(true, true)?;
         while (self.cutter.pending.uploads().len() > 0 || self.cutter.awaits_deletions()) && !barrier.has_ended() {
             std::thread::park_timeout(COMMIT_POLL);
+            self.background.announce(&mut self.cutter);
             self.step(self.cutter.has_work(), true)?;
         }
         Ok(())

@@ -1,15 +1,15 @@
 //! Gives the cuts the real directory, databases and store.
 
+use super::reader::OsReader;
 use super::shared::{Members, Membership, Shared};
 use crate::config::FilesConfig;
 use crate::error::{Error, Result};
-use crate::files::catalog::{Change, Cut};
-use crate::files::cut::{Host, Inbox, Lag, Note, Upload, Uploaded};
+use crate::files::catalog::{Catalog, Change, Cut};
+use crate::files::cut::{Host, Inbox, Lag, Note, Pending};
 use crate::files::entry::{Content, Stat};
-use crate::files::local::disk::Pin;
 use crate::files::name::Name;
-use crate::files::store::transfer;
-use crate::files::store::writer::{Lease, Writer};
+use crate::files::store::writer::Writer;
+use crate::files::summary::Summary;
 use crate::files::system::now_ms;
 use crate::member::Database;
 use crate::tree::exclude::is_excluded;
@@ -29,7 +29,7 @@ pub(super) struct OsHost {
     pub members: Arc<dyn Members>,
     pub writer: Arc<Writer>,
     /// That of the current cut.
-    pub lease: Arc<Lease>,
+    pub reader: OsReader,
     pub config: FilesConfig,
     pub cuts: u64,
 }
@@ -45,17 +45,17 @@ impl OsHost {
 
 impl Host for OsHost {
     type Commits = Vec<(Arc<Database>, u64)>;
-    type Pin = Pin;
+    type Reader = OsReader;
 
-    fn now_ms(&self) -> u64 {
-        now_ms()
+    fn reader(&mut self) -> &mut OsReader {
+        &mut self.reader
     }
 
     fn latest_ms(&self) -> u64 {
         now_ms().max(self.writer.store.server_time_ms().unwrap_or(0))
     }
 
-    fn pause(&mut self, ms: u64) {
+    fn sleep(&mut self, ms: u64) {
         std::thread::sleep(Duration::from_millis(ms));
     }
 
@@ -117,10 +117,6 @@ impl Host for OsHost {
         self.shared.barrier.disk.read_link(name)
     }
 
-    fn pin(&mut self, name: &Name) -> io::Result<(Stat, Pin)> {
-        self.shared.barrier.disk.pin(name)
-    }
-
     fn lag(&self, name: &Name) -> Lag {
         if !is_excluded(&self.config.logs, name.path()) {
             Lag::Nothing
@@ -131,12 +127,18 @@ impl Host for OsHost {
         }
     }
 
-    fn upload(&mut self, files: Vec<Upload<Pin>>) -> Result<Vec<io::Result<Uploaded>>> {
-        transfer::upload(&self.writer, &self.lease, &files)
+    fn keep(&mut self, content: &Content) -> bool {
+        content.chunks().iter().all(|chunk| self.writer.keep(&self.reader.lease, chunk.id))
     }
 
-    fn keep(&mut self, content: &Content) -> bool {
-        content.chunks().iter().all(|chunk| self.writer.keep(&self.lease, chunk.id))
+    fn report(&mut self, catalog: &Catalog, pending: &Pending) {
+        let summary = Summary::of(catalog, pending, self.config.may_pause);
+        let is_protected = summary.condition.is_none();
+        let before = self.shared.summary.locked().replace(summary);
+        // Invariant 8: `db status` must know before a response passes.
+        if !is_protected && before.is_none_or(|before| before.condition.is_none()) {
+            self.shared.publish();
+        }
     }
 
     /// Invariant 10: the files of a lost mount look deleted, and new ones would go to the disk beneath it.

@@ -3,6 +3,9 @@
 mod background;
 mod cutting;
 mod host;
+mod mappings;
+mod pause;
+mod reader;
 mod shared;
 mod upkeep;
 
@@ -41,6 +44,8 @@ impl Running {
             folder: opening.folder.clone(),
             identity: OsFiles::default().identity(&opening.barrier.disk.root),
             summary: Mutex::default(),
+            pauses: opening.config.may_pause.then(Default::default),
+            mappings: Mutex::default(),
             is_closing: false.into(),
             collecting: Mutex::default(),
             lost_chunks: Mutex::default(),

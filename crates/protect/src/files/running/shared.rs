@@ -1,14 +1,16 @@
 //! What the threads of a run share.
 
+use super::pause::Pauses;
 use crate::error::Error;
 use crate::files::barrier::Barrier;
 use crate::files::local::folder::{Folder, Status};
+use crate::files::summary::Summary;
 use crate::member::Database;
 use highwater_base::Lock as _;
 use highwater_client::code::Code;
 use highwater_client::snapshot::ChunkId;
 use highwater_sqlite::capture::{Condition, Options};
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
@@ -36,16 +38,6 @@ pub(crate) struct Membership {
     pub is_failing: bool,
 }
 
-/// The state after the last cut.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Summary {
-    pub paths: u64,
-    pub pending: Vec<String>,
-    pub pending_count: u64,
-    pub condition: Option<Condition>,
-    pub retention_ms: Option<u64>,
-}
-
 pub(super) struct Shared {
     pub barrier: Arc<Barrier>,
     pub url: String,
@@ -55,6 +47,10 @@ pub(super) struct Shared {
     pub identity: Option<(u64, u64)>,
     /// `None` before the first cut.
     pub summary: Mutex<Option<Summary>>,
+    /// `None` without `--files-pause`.
+    pub pauses: Option<Pauses>,
+    /// A scan for writable mappings that the cuts have not seen yet.
+    pub mappings: Mutex<Option<BTreeSet<(u64, String)>>>,
     pub is_closing: AtomicBool,
     /// Held during a collection or an audit.
     pub collecting: Mutex<()>,
@@ -74,9 +70,18 @@ impl Shared {
     pub fn publish(&self) -> Option<Condition> {
         let mut folder = self.folder.locked();
         let condition = self.condition();
-        let Summary { paths, pending, pending_count, .. } = self.summary.locked().clone().unwrap_or_default();
+        let Summary { paths, pending, pending_count, incomplete, whole_time_ms, .. } =
+            self.summary.locked().clone().unwrap_or_default();
         let message = condition.as_ref().map(|condition| condition.message.clone());
-        folder.publish(Status { paths, pending, pending_count, condition: message, ..Status::default() });
+        folder.publish(Status {
+            paths,
+            pending,
+            pending_count,
+            incomplete,
+            whole_time_ms,
+            condition: message,
+            ..Status::default()
+        });
         condition
     }
 

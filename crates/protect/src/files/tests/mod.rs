@@ -36,11 +36,13 @@ fn finds_the_removal_of_each_invariant_of_a_cut() {
         (Bug::FilesHidePending, Violation::RowWithoutFile),
         (Bug::FilesCutForLogs, Violation::WaitForLog),
         (Bug::FilesRecordWipe, Violation::Wiped),
+        (Bug::FilesAcceptTorn, Violation::TornFile),
+        (Bug::FilesCutAnyInstant, Violation::NeverExisted),
     ];
     let mut missed = Vec::new();
     for (bug, expected) in table {
         plant(Some(bug));
-        let seed = (0..10 * SEEDS).find(|seed| simulate(*seed) == Err(expected));
+        let seed = (0..10 * SEEDS).find(|seed| simulate(*seed).is_err_and(|found| found.contains(&expected)));
         plant(None);
         let is_found = seed.is_some_and(|seed| simulate(seed).is_ok());
         missed.extend((!is_found).then_some(bug));

@@ -3,7 +3,9 @@
 use crate::files::name::Name;
 
 /// Above the limit that responses wait for.
-pub(super) const LARGE_BYTES: usize = 200;
+pub(super) const LARGE_BYTES: usize = 4 * PAGE_BYTES;
+/// The program can write between the reads of two pages.
+pub(super) const PAGE_BYTES: usize = 300;
 pub(super) const SMALL_BYTES: usize = 8;
 
 /// The user has given this file with `--files-log`.
@@ -20,6 +22,8 @@ pub(super) fn name(text: impl AsRef<str>) -> Name {
 pub(super) enum Promise {
     /// The file has this version, or a later one.
     Version(Name, u64),
+    /// The same, but only if the verdict is "protected", and in the last whole state.
+    WholeVersion(Name, u64),
     /// The file begins with these bytes.
     Starts(Name, &'static [u8]),
     Deleted(Name),
@@ -35,6 +39,8 @@ pub(super) enum Step {
     Write(Name, u64, usize),
     /// This too creates a missing file.
     Append(Name, &'static [u8]),
+    /// Writes the version at an offset, in place.
+    Patch(Name, usize, u64),
     Close(Name),
     Rename(Name, Name),
     Link(Name, Name),
@@ -48,7 +54,7 @@ pub(super) enum Step {
 }
 
 /// Each worker serves one request at a time.
-pub(super) const WORKERS: usize = 6;
+pub(super) const WORKERS: usize = 8;
 
 pub(super) fn install() -> Vec<Step> {
     let files = ["settings", "linked", "key", NAMED_LOG, "pack-0"].map(|it| Step::Write(name(it), 0, SMALL_BYTES));
@@ -80,8 +86,42 @@ pub(super) fn request(worker: usize, number: u64, choice: u64) -> Vec<Step> {
             Step::DeleteDatabase(tenant.clone()),
             Step::Respond(Promise::DatabaseDeleted(tenant)),
         ],
+        (5, 0) => [update("large-store", 4, number), vec![confirm_if_protected("large-store", number)]].concat(),
+        (5, _) => [update("store", 2, number), vec![confirm_if_protected("store", number)]].concat(),
+        (6, size) => compact(number, if size == 0 { LARGE_BYTES } else { PAGE_BYTES }),
         // Like `git gc`. The next one waits until this pack is stored.
         _ => vec![write(&format!("pack-{number}"), LARGE_BYTES), Step::Unlink(name(format!("pack-{}", number - 1)))],
+    }
+}
+
+fn confirm_if_protected(file: &str, version: u64) -> Step {
+    Step::Respond(Promise::WholeVersion(name(file), version))
+}
+
+/// Like LMDB: a page of data, and then the first page.
+fn update(store: &str, page: usize, version: u64) -> Vec<Step> {
+    vec![Step::Patch(name(store), page * PAGE_BYTES, version), Step::Patch(name(store), 0, version)]
+}
+
+/// Like Redis: a merged segment, a manifest that names it, and the deletion of the old one.
+fn compact(number: u64, bytes: usize) -> Vec<Step> {
+    let mut steps = vec![
+        Step::Write(name(format!("segment-{number}")), number, bytes),
+        Step::Write(name("manifest.new"), number, SMALL_BYTES),
+        Step::Rename(name("manifest.new"), name("manifest")),
+    ];
+    steps.extend((number > 1).then(|| Step::Unlink(name(format!("segment-{}", number - 1)))));
+    steps.push(confirm_if_protected("manifest", number));
+    steps
+}
+
+/// One turn of a task that never pauses.
+pub(super) fn busy(task: u64, version: u64) -> Vec<Step> {
+    match task % 4 {
+        0 => update("index", 2, version),
+        1 => update("large-index", 4, version),
+        2 => vec![Step::Append(name("journal"), b"\0")],
+        _ => ["first", "second"].map(|file| Step::Write(name(file), version, SMALL_BYTES)).into(),
     }
 }
 

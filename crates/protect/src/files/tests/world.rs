@@ -1,24 +1,32 @@
 //! A directory with inotify, a database and a store, around production's cutter. The program runs between any two of
 //! the cutter's calls.
 
-use super::program::{self, LARGE_BYTES, NAMED_LOG, Promise, Step, TEXT_LOG, WORKERS, name};
-use crate::error::Result;
-use crate::files::catalog::{Catalog, Cut};
-use crate::files::cut::{Cutter, Host, Inbox, Job, Known, Lag, Note, Touch, Upload, Uploaded};
-use crate::files::entry::{Attributes, Content, Kind, Stamp, Stat};
+mod host;
+mod oracle;
+
+use super::program::{self, LARGE_BYTES, NAMED_LOG, Promise, SMALL_BYTES, Step, TEXT_LOG, WORKERS, name};
+use crate::files::catalog::{Catalog, Change};
+use crate::files::cut::{Cutter, Host as _, Inbox, Known, Touch, run_jobs};
+use crate::files::entry::{Attributes, Hash, Kind, Stamp, Stat};
 use crate::files::name::Name;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
+use host::Pin;
+use oracle::History;
+use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
+use std::rc::Rc;
 
 const CUTS: usize = 40;
 /// Of each worker. The program runs during every scan, so with frequent overflows its tree would grow exponentially.
 const REQUESTS_MAX: u64 = 200;
 /// As in the kernel, writes within one tick share their time.
 const TICK_MS: u64 = 4;
+const BUSY_MS: u64 = 12_000;
+const BUSY_STEP_MS: u64 = 20;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Violation {
     RowWithoutFile,
     LostWrite,
@@ -28,12 +36,16 @@ pub(super) enum Violation {
     Stuck,
     OtherTree,
     Wiped,
+    TornFile,
+    NeverExisted,
+    FalseVerdict,
+    LeftStopped,
 }
 
 #[derive(Default)]
 struct Inode {
     /// `None` for a folder.
-    bytes: Option<Vec<u8>>,
+    bytes: Option<Rc<RefCell<Vec<u8>>>>,
     changed_ms: u64,
     is_unreadable: bool,
 }
@@ -42,6 +54,26 @@ struct Response {
     ticket: u64,
     commit: usize,
     promise: Promise,
+}
+
+/// What differs between seeds, besides the pace.
+struct Setting {
+    may_pause: bool,
+    is_disk_full: bool,
+    /// How often the program may run during one request to the store.
+    link_steps: u64,
+    busy_task: Option<u64>,
+}
+
+impl Setting {
+    fn draw(mut random: SplitMix) -> Self {
+        Self {
+            may_pause: random.below(3) == 0,
+            is_disk_full: random.below(5) == 0,
+            link_steps: if random.below(3) == 0 { 30 } else { 5 },
+            busy_task: (random.below(2) == 0).then(|| random.next_u64()),
+        }
+    }
 }
 
 struct World {
@@ -63,11 +95,18 @@ struct World {
     ceiling: usize,
     sent: usize,
     stored: Catalog,
+    chunks: BTreeMap<Hash, Vec<u8>>,
+    history: History,
+    is_protected: bool,
+    setting: Setting,
+    is_suspended: bool,
+    /// Until then, a task of the program writes between any two calls.
+    busy_until_ms: u64,
     held: Vec<Response>,
     confirmed: Vec<Promise>,
     points: u64,
     is_wiping: bool,
-    violation: Option<Violation>,
+    violations: BTreeSet<Violation>,
 }
 
 impl World {
@@ -88,56 +127,23 @@ impl World {
             ceiling: 0,
             sent: 0,
             stored: Catalog::default(),
+            chunks: BTreeMap::new(),
+            history: History::default(),
+            is_protected: true,
+            setting: Setting::draw(SplitMix::new(!seed)),
+            is_suspended: false,
+            busy_until_ms: 0,
             held: Vec::new(),
             confirmed: Vec::new(),
             points: 0,
             is_wiping: false,
-            violation: None,
+            violations: BTreeSet::new(),
         }
     }
 
     fn require(&mut self, holds: bool, violation: Violation) {
         if !holds {
-            self.violation.get_or_insert(violation);
-        }
-    }
-
-    fn version(&self, file: &Name) -> Option<u64> {
-        let Content::Inline(bytes) = &self.stored.entries.get(file)?.content else { return None };
-        Some(u64::from_le_bytes(*bytes.first_chunk()?))
-    }
-
-    /// Restores the store as it is.
-    fn check_crash_point(&mut self) {
-        self.points += 1;
-        if self.is_wiping {
-            return;
-        }
-        let has_files =
-            self.commits[self.sent].iter().all(|it| self.version(it).is_some() || self.stored.pending.contains(it));
-        self.require(has_files, Violation::RowWithoutFile);
-        let has_pack = self.stored.entries.keys().any(|it| it.bytes().starts_with(b"pack-"));
-        self.require(has_pack || self.stored.cuts == 0, Violation::NoPack);
-        for promise in self.confirmed.clone() {
-            match promise {
-                Promise::Version(file, version) => {
-                    self.require(self.version(&file) >= Some(version), Violation::LostWrite)
-                }
-                Promise::Starts(file, start) => {
-                    let stored = self.stored.entries.get(&file).map(|entry| &entry.content);
-                    self.require(
-                        matches!(stored, Some(Content::Inline(bytes)) if bytes.starts_with(start)),
-                        Violation::LostWrite,
-                    );
-                }
-                Promise::Deleted(file) => {
-                    self.require(!self.stored.has(&file) || !self.stored.pending.is_empty(), Violation::LostDeletion);
-                }
-                Promise::DatabaseDeleted(file) => {
-                    self.require(self.stored.deleted_databases.contains_key(&file), Violation::LostDeletion);
-                }
-                Promise::Commit => {}
-            }
+            self.violations.insert(violation);
         }
     }
 
@@ -153,10 +159,10 @@ impl World {
         }
     }
 
-    fn open(&self, path: &Name) -> io::Result<(Stat, Vec<u8>)> {
+    fn open(&self, path: &Name) -> io::Result<(Stat, Pin)> {
         let stat = self.stat_now(path).ok_or(ErrorKind::NotFound)?;
         match &self.inodes[self.paths[path]] {
-            Inode { bytes: Some(bytes), is_unreadable: false, .. } => Ok((stat, bytes.clone())),
+            Inode { bytes: Some(bytes), is_unreadable: false, .. } => Ok((stat, Pin::of(bytes))),
             _ => Err(ErrorKind::PermissionDenied.into()),
         }
     }
@@ -169,14 +175,24 @@ impl World {
         &mut self.inodes[number]
     }
 
+    fn contents(&mut self, path: &Name) -> RefMut<'_, Vec<u8>> {
+        self.change(path).bytes.get_or_insert_default().borrow_mut()
+    }
+
     fn perform(&mut self, step: Step) {
         let rows = &self.commits[self.commits.len() - 1];
         match step {
             Step::MakeFolder(path) => _ = self.change(&path),
             Step::Write(path, version, bytes) => {
-                self.change(&path).bytes = Some(version.to_le_bytes().into_iter().cycle().take(bytes).collect());
+                *self.contents(&path) = version.to_le_bytes().into_iter().cycle().take(bytes).collect();
             }
-            Step::Append(path, bytes) => self.change(&path).bytes.get_or_insert_default().extend(bytes),
+            Step::Append(path, bytes) => self.contents(&path).extend(bytes),
+            Step::Patch(path, at, version) => {
+                let mut bytes = self.contents(&path);
+                let length = bytes.len().max(at + SMALL_BYTES);
+                bytes.resize(length, 0);
+                bytes[at..at + SMALL_BYTES].copy_from_slice(&version.to_le_bytes());
+            }
             Step::Close(path) => self.notify(&path, Touch::Closed),
             Step::Rename(from, to) => {
                 self.perform(Step::Link(from.clone(), to));
@@ -207,6 +223,7 @@ impl World {
             }
         }
         for path in std::mem::take(&mut self.touched) {
+            self.remember(&path);
             self.notify(&path, Touch::Changed);
         }
     }
@@ -227,7 +244,14 @@ impl World {
     /// Lets the program, the replicator and the gate run.
     fn advance(&mut self) {
         self.now_ms += self.random.below(2);
-        if self.random.below(100) < self.pace {
+        if let Some(task) = self.setting.busy_task
+            && self.now_ms < self.busy_until_ms
+            && !self.is_suspended
+        {
+            self.now_ms += BUSY_STEP_MS;
+            program::busy(task, self.now_ms).into_iter().for_each(|step| self.perform(step));
+        }
+        if self.random.below(100) < self.pace && !self.is_suspended {
             let worker = self.random.below(WORKERS as u64) as usize;
             for _ in 0..=self.random.below(4) {
                 self.run_worker(worker);
@@ -251,7 +275,12 @@ impl World {
         let released =
             Vec::from_iter(self.held.extract_if(.., |it| self.inbox.covers(it.ticket) && it.commit <= self.sent));
         if !released.is_empty() {
-            self.confirmed.extend(released.into_iter().map(|it| it.promise));
+            self.confirmed.extend(
+                released
+                    .into_iter()
+                    .map(|it| it.promise)
+                    .filter(|it| self.is_protected || !matches!(it, Promise::WholeVersion(..))),
+            );
             self.check_crash_point();
         }
     }
@@ -260,140 +289,47 @@ impl World {
         let number = *self.paths.get(path)?;
         let Inode { bytes, changed_ms, .. } = &self.inodes[number];
         let kind = if bytes.is_some() { Kind::File } else { Kind::Directory };
-        let (bytes, changed_ns) = (bytes.as_ref().map_or(0, Vec::len) as u64, *changed_ms as i64 * 1_000_000);
+        let (bytes, changed_ns) =
+            (bytes.as_ref().map_or(0, |bytes| bytes.borrow().len()) as u64, *changed_ms as i64 * 1_000_000);
         let stamp = Stamp { inode: number as u64, bytes, changed_ns, ..Stamp::default() };
         Some(Stat { kind, attributes: Attributes::default(), stamp })
-    }
-
-    fn stored_tree(&self) -> BTreeMap<Name, Content> {
-        self.stored.entries.iter().map(|(path, entry)| (path.clone(), entry.content.clone())).collect()
-    }
-}
-
-fn uploaded((stat, bytes): (Stat, Vec<u8>)) -> Uploaded {
-    Uploaded { stat, content: Content::Inline(bytes.into()), is_torn: false }
-}
-
-impl Host for World {
-    type Commits = usize;
-    type Pin = Vec<u8>;
-
-    fn now_ms(&self) -> u64 {
-        self.now_ms
-    }
-
-    fn latest_ms(&self) -> u64 {
-        self.now_ms
-    }
-
-    fn pause(&mut self, ms: u64) {
-        self.now_ms += ms;
-        (0..WORKERS).for_each(|worker| self.run_worker(worker));
-    }
-
-    fn inbox<T>(&mut self, use_it: impl FnOnce(&mut Inbox) -> T) -> T {
-        self.advance();
-        use_it(&mut self.inbox)
-    }
-
-    fn note(&mut self) -> Note<usize> {
-        self.advance();
-        let (databases, departed) = (self.databases.clone(), std::mem::take(&mut self.departed));
-        Note { databases, departed, commits: self.commits.len() - 1, is_complete: true, is_failing: false }
-    }
-
-    fn release(&mut self, commit: &usize) {
-        self.ceiling = self.ceiling.max(*commit);
-    }
-
-    fn is_replicated(&self, commit: &usize) -> bool {
-        self.sent >= *commit
-    }
-
-    fn stat(&mut self, path: &Name) -> io::Result<Option<Stat>> {
-        self.advance();
-        Ok(self.stat_now(path))
-    }
-
-    fn list(&mut self, folder: &Name) -> io::Result<Vec<Name>> {
-        self.watched.insert(folder.clone());
-        self.advance();
-        let below = folder.below(&self.paths).map(|(path, _)| path.clone());
-        let names = Vec::from_iter(below.filter(|path| path.parent().unwrap_or_default() == *folder));
-        Ok(names)
-    }
-
-    fn read_link(&mut self, _: &Name) -> io::Result<Vec<u8>> {
-        unreachable!("the program creates no symbolic link")
-    }
-
-    fn pin(&mut self, path: &Name) -> io::Result<(Stat, Vec<u8>)> {
-        self.advance();
-        self.open(path)
-    }
-
-    fn lag(&self, path: &Name) -> Lag {
-        match path.bytes() {
-            bytes if bytes == NAMED_LOG.as_bytes() => Lag::Everything,
-            bytes if bytes.ends_with(b".log") => Lag::AppendedText,
-            _ => Lag::Nothing,
-        }
-    }
-
-    fn upload(&mut self, files: Vec<Upload<Vec<u8>>>) -> Result<Vec<io::Result<Uploaded>>> {
-        (0..5).for_each(|_| self.advance());
-        Ok(files.into_iter().map(|file| Ok(uploaded((file.stat, file.pin)))).collect())
-    }
-
-    fn keep(&mut self, _: &Content) -> bool {
-        true
-    }
-
-    fn append(&mut self, cut: &Cut) -> Result<()> {
-        (0..5).for_each(|_| self.advance());
-        self.stored.apply(cut);
-        self.check_crash_point();
-        Ok(())
-    }
-
-    fn require_in_place(&self) -> Result<()> {
-        Ok(())
     }
 }
 
 /// Returns the number of crash points.
-pub(super) fn simulate(seed: u64) -> std::result::Result<u64, Violation> {
+pub(super) fn simulate(seed: u64) -> Result<u64, BTreeSet<Violation>> {
     let mut cutter = Cutter::new(World::new(seed), Catalog::default(), Known::default(), LARGE_BYTES as u64 - 1);
-    let mut uploading = Vec::<(Job, io::Result<Uploaded>)>::new();
+    let mut uploading = Vec::new();
     let mut run = |cutter: &mut Cutter<World>, cuts: usize| {
         for _ in 0..cuts {
             (0..10).for_each(|_| cutter.host.advance());
             let World { random, pace, .. } = &mut cutter.host;
             let finished = Vec::from_iter(uploading.extract_if(.., |_| random.below(3) == 0 || *pace == 0));
-            for job in cutter.pending.next_batch(0, true) {
-                let read = cutter.host.pin(&job.name);
-                uploading.push((job, read.map(uploaded)));
-            }
+            let jobs = cutter.pending.next_batch(&cutter.catalog, 0, true);
+            uploading.extend(run_jobs(&mut cutter.host, jobs).expect("the store does not fail"));
             cutter.add_logs();
             if !finished.is_empty() || !cutter.host.inbox.events.is_empty() || cutter.has_work() {
                 cutter.cut(finished).expect("the store does not fail");
             }
         }
     };
+    // As in production, the first cut records the window.
+    cutter.add_change(Change::Retention(None));
     run(&mut cutter, 1);
     program::install().into_iter().for_each(|step| cutter.host.perform(step));
-    run(&mut cutter, 2);
+    run(&mut cutter, 4);
     cutter.host.pace = [4, 10, 15][seed as usize % 3];
-    run(&mut cutter, CUTS);
+    run(&mut cutter, CUTS / 2);
+    cutter.host.busy_until_ms = cutter.host.now_ms + BUSY_MS;
+    run(&mut cutter, CUTS / 2);
+    cutter.host.busy_until_ms = 0;
 
     cutter.host.pace = 0;
-    (0..10).for_each(|_| cutter.host.pause(1));
+    (0..10).for_each(|_| cutter.host.sleep(1));
     run(&mut cutter, 8);
     let world = &mut cutter.host;
-    let content = |inode: &Inode| inode.bytes.clone().map_or(Content::Directory, |bytes| Content::Inline(bytes.into()));
-    let tree =
-        BTreeMap::from_iter(world.paths.iter().map(|(path, number)| (path.clone(), content(&world.inodes[*number]))));
-    world.require(world.held.is_empty() && world.stored.pending.is_empty(), Violation::Stuck);
+    let tree = BTreeMap::from_iter(world.paths.keys().map(|path| (path.clone(), world.local(path))));
+    world.require(world.held.is_empty() && world.is_protected && world.stored.torn.is_empty(), Violation::Stuck);
     world.require(world.stored_tree() == tree, Violation::OtherTree);
 
     // `rm -r`, some minutes later.
@@ -411,5 +347,5 @@ pub(super) fn simulate(seed: u64) -> std::result::Result<u64, Violation> {
         world.stored_tree() == tree && !world.stored.deleted_databases.contains_key(&name("app.db")),
         Violation::Wiped,
     );
-    world.violation.map_or(Ok(world.points), Err)
+    if world.violations.is_empty() { Ok(world.points) } else { Err(world.violations.clone()) }
 }

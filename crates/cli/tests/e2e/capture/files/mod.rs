@@ -1,7 +1,10 @@
 //! `protect --files`.
 
+mod busy;
 mod commands;
+mod costs;
 mod logs;
+mod pending;
 mod running;
 mod starts;
 

@@ -1,0 +1,75 @@
+//! What a pending file costs when its machine is lost or replaced.
+
+use super::{noise, read, tree, write};
+use crate::capture::directories::confirm;
+use crate::capture::gate::Gated;
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::{CREATE, ROWS, Running, insert};
+use crate::content::{stock, stock_write};
+use crate::fixture::wait_for;
+use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
+
+fn start(place: &Place) -> Gated {
+    write(place, "data/manifest", "old");
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/ --files --files-wait 100kB");
+    stock_write(&place.path("data/app.db"), &insert(2));
+    confirm(&gated);
+    gated
+}
+
+fn compact(place: &Place, gated: &Gated) {
+    write(place, "merged", noise(1, 1 << 20));
+    fs::rename(place.path("merged"), place.path("data/merged")).expect("it is renamed");
+    write(place, "data/manifest", "merged");
+    stock_write(&place.path("data/app.db"), &insert(3));
+    confirm(gated);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_lost_upload_is_reported_with_the_way_back_until_it_is_dismissed() {
+    let place = Place::new(Kind::Server);
+    let gated = start(&place);
+    let whole = tree(&place.path("data"));
+    place.link.stalls_uploads.store(true, SeqCst);
+    compact(&place, &gated);
+    place.run("db status data --check").fails(5, &["files_pending"]);
+    drop(gated);
+    place.link.stalls_uploads.store(false, SeqCst);
+
+    let incomplete = place.run("db restore URL copy/");
+    assert_eq!(incomplete.status, 6);
+    place.follow(&incomplete.stderr, "restore").ok();
+    assert_eq!((tree(&place.path("whole")), &*stock(&place.path("whole/app.db"), ROWS)), (whole.clone(), "1,2\n"));
+
+    let first = place.run("protect URL new/ -- true").stderr;
+    assert!(first.contains("merged is missing"), "{first}");
+    let gated = place.gated("URL new/");
+    wait_for("the status", || place.run("db status new").ok().contains("merged is missing").then_some(()));
+    place.run("db dismiss new").ok();
+    assert!(!place.run("db status new").ok().contains("merged"));
+    assert_eq!(read(&place, "new/manifest").unwrap(), "merged");
+    drop(gated);
+
+    place.follow(&first.replace("db rollback", "db rollback --yes"), "rollback").ok();
+    assert_eq!(place.sql("URL new/", "new/app.db", ROWS).ok(), "1,2\n");
+    assert_eq!(tree(&place.path("new")), whole);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_deploy_waits_for_the_upload_of_the_old_machine() {
+    let place = Place::new(Kind::Server);
+    let gated = start(&place);
+    place.link.holds_uploads.store(true, SeqCst);
+    compact(&place, &gated);
+    let mut new = Running::spawn(&mut place.command("protect URL new/"));
+    new.wait_for("still uploading merged");
+    // The second line follows the time after which a silent machine counts as gone.
+    wait_for("a long wait", || (new.log().matches("still uploading").count() == 2).then_some(()));
+    place.link.holds_uploads.store(false, SeqCst);
+    new.wait_for("highwater: capturing");
+    assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
+}

@@ -1,0 +1,69 @@
+//! Describes the files after a cut, for the verdict and the status.
+
+use crate::files::catalog::Catalog;
+use crate::files::cut::Pending;
+use crate::files::losses;
+use crate::files::name::Name;
+use highwater_client::code::Code;
+use highwater_sqlite::capture::Condition;
+use std::collections::BTreeMap;
+
+const NAMES_MAX: usize = 1_000;
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Summary {
+    pub paths: u64,
+    pub pending: Vec<String>,
+    pub pending_count: u64,
+    pub incomplete: BTreeMap<String, String>,
+    pub whole_time_ms: Option<u64>,
+    pub condition: Option<Condition>,
+    pub retention_ms: Option<u64>,
+}
+
+impl Summary {
+    pub fn of(catalog: &Catalog, pending: &Pending, may_pause: bool) -> Self {
+        // A deleted file keeps its mark until its deletion is stored.
+        let deleted = catalog.pending.first().map(|name| uploading(catalog.pending.len(), name));
+        Self {
+            paths: catalog.entries.len() as u64,
+            pending: pending.names().take(NAMES_MAX).map(Name::to_string).collect(),
+            pending_count: pending.names().count() as u64,
+            incomplete: losses::describe_all(catalog).take(NAMES_MAX).collect(),
+            whole_time_ms: catalog.whole_time_ms(),
+            condition: condition(pending, may_pause).or(deleted),
+            retention_ms: catalog.retention_ms,
+        }
+    }
+}
+
+fn condition(pending: &Pending, may_pause: bool) -> Option<Condition> {
+    if let Some((name, why)) = pending.troubles.first_key_value() {
+        let count = pending.troubles.len();
+        let text = format!("{count} path(s) cannot be stored, such as {name}: {why}. Correct that, or use --exclude");
+        return Some(Condition::coded(Code::FilesUnreadable, text));
+    }
+    if let Some(name) = pending.busy().next() {
+        let remedy = if may_pause {
+            "Check that the disk has room for a copy of its changes, and that only the command writes it"
+        } else {
+            "For a busy store, run the program under `protect` with --files-pause"
+        };
+        let text = format!(
+            "{name} changes during every read. {remedy}. For a file that only grows use --files-log, and for a cache --exclude"
+        );
+        return Some(Condition::coded(Code::FilesBusy, text));
+    }
+    if let Some(name) = pending.mapped.first() {
+        let text = format!(
+            "{name} can be written through a memory mapping, which the gate cannot see. Turn that off in the program, \
+             accept the lag with --files-log, or use --exclude"
+        );
+        return Some(Condition::coded(Code::FilesMapped, text));
+    }
+    pending.uploads().next().map(|(name, _)| uploading(pending.uploads().len(), name))
+}
+
+fn uploading(count: usize, name: &Name) -> Condition {
+    Condition::coded(Code::FilesPending, format!("{count} file(s) are still uploading, such as {name}"))
+}

@@ -1,0 +1,189 @@
+//! The cutter's calls. The program runs before each, and during a read or a request.
+
+use super::{Violation, World};
+use crate::error::Result;
+use crate::files::catalog::{Catalog, Cut};
+use crate::files::cut::{Host, Inbox, Lag, Note, Pending, Piece, Reader};
+use crate::files::entry::{Chunk, Content, Hash, Pinned, Stat};
+use crate::files::name::Name;
+use crate::files::summary::Summary;
+use crate::files::tests::program::{NAMED_LOG, PAGE_BYTES, WORKERS};
+use std::cell::RefCell;
+use std::io;
+use std::ops::Range;
+use std::rc::Rc;
+
+pub(super) enum Pin {
+    Copy(Vec<u8>),
+    Open(Rc<RefCell<Vec<u8>>>),
+}
+
+impl Pin {
+    pub fn of(file: &Rc<RefCell<Vec<u8>>>) -> Self {
+        if file.borrow().len() < PAGE_BYTES { Self::Copy(file.borrow().clone()) } else { Self::Open(file.clone()) }
+    }
+}
+
+impl Pinned for Pin {
+    fn read(&self, range: Range<u64>) -> io::Result<Vec<u8>> {
+        match self {
+            Self::Copy(bytes) => bytes.read(range),
+            Self::Open(file) => file.borrow().read(range),
+        }
+    }
+
+    fn is_copy(&self) -> bool {
+        matches!(self, Self::Copy(_))
+    }
+}
+
+impl World {
+    fn cross_link(&mut self) {
+        self.require(!self.is_suspended, Violation::LeftStopped);
+        (0..self.setting.link_steps).for_each(|_| self.advance());
+    }
+}
+
+impl Reader for World {
+    type Pin = Pin;
+    type Spool = ();
+
+    fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn pin(&mut self, path: &Name) -> io::Result<(Stat, Pin)> {
+        self.advance();
+        self.open(path)
+    }
+
+    fn read(&mut self, pin: &Pin, range: Range<u64>) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        for start in range.clone().step_by(PAGE_BYTES) {
+            if !pin.is_copy() {
+                self.advance();
+            }
+            bytes.extend(pin.read(start..range.end.min(start + PAGE_BYTES as u64))?);
+        }
+        Ok(bytes)
+    }
+
+    fn copy(&mut self, (): &mut (), bytes: Vec<u8>) -> Option<Pin> {
+        (!self.setting.is_disk_full).then_some(Pin::Copy(bytes))
+    }
+
+    fn suspend(&mut self) -> bool {
+        self.advance();
+        self.is_suspended = self.setting.may_pause;
+        self.is_suspended
+    }
+
+    fn resume(&mut self) {
+        self.is_suspended = false;
+    }
+
+    fn is_stored(&self, hash: Hash) -> bool {
+        self.chunks.contains_key(&hash)
+    }
+
+    fn upload(&mut self, pieces: Vec<Piece<'_, Pin>>) -> Result<Vec<io::Result<Chunk>>> {
+        let upload = |piece: Piece<'_, Pin>| {
+            let hash = match piece.checked_hash() {
+                Some(hash) if self.is_stored(hash) => hash,
+                _ => {
+                    self.cross_link();
+                    let (hash, bytes) = piece.load(|pin, range| self.read(pin, range))?;
+                    self.chunks.insert(hash, bytes);
+                    hash
+                }
+            };
+            Ok(Chunk { id: hash, hash, bytes: piece.bytes() as u32 })
+        };
+        Ok(pieces.into_iter().map(upload).collect())
+    }
+}
+
+impl Host for World {
+    type Commits = usize;
+    type Reader = Self;
+
+    fn reader(&mut self) -> &mut Self {
+        self
+    }
+
+    fn latest_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    fn sleep(&mut self, ms: u64) {
+        self.require(!self.is_suspended, Violation::LeftStopped);
+        self.now_ms += ms;
+        (0..WORKERS).for_each(|worker| self.run_worker(worker));
+    }
+
+    fn inbox<T>(&mut self, use_it: impl FnOnce(&mut Inbox) -> T) -> T {
+        self.advance();
+        use_it(&mut self.inbox)
+    }
+
+    fn note(&mut self) -> Note<usize> {
+        self.require(!self.is_suspended, Violation::LeftStopped);
+        self.advance();
+        let (databases, departed) = (self.databases.clone(), std::mem::take(&mut self.departed));
+        Note { databases, departed, commits: self.commits.len() - 1, is_complete: true, is_failing: false }
+    }
+
+    fn release(&mut self, commit: &usize) {
+        self.ceiling = self.ceiling.max(*commit);
+    }
+
+    fn is_replicated(&self, commit: &usize) -> bool {
+        self.sent >= *commit
+    }
+
+    fn stat(&mut self, path: &Name) -> io::Result<Option<Stat>> {
+        self.advance();
+        Ok(self.stat_now(path))
+    }
+
+    fn list(&mut self, folder: &Name) -> io::Result<Vec<Name>> {
+        self.watched.insert(folder.clone());
+        self.advance();
+        let below = folder.below(&self.paths).map(|(path, _)| path.clone());
+        let names = Vec::from_iter(below.filter(|path| path.parent().unwrap_or_default() == *folder));
+        Ok(names)
+    }
+
+    fn read_link(&mut self, _: &Name) -> io::Result<Vec<u8>> {
+        unreachable!("the program creates no symbolic link")
+    }
+
+    fn lag(&self, path: &Name) -> Lag {
+        match path.bytes() {
+            bytes if bytes == NAMED_LOG.as_bytes() => Lag::Everything,
+            bytes if bytes.ends_with(b".log") => Lag::AppendedText,
+            _ => Lag::Nothing,
+        }
+    }
+
+    fn report(&mut self, catalog: &Catalog, pending: &Pending) {
+        self.advance();
+        self.is_protected = Summary::of(catalog, pending, self.setting.may_pause).condition.is_none();
+    }
+
+    fn keep(&mut self, _: &Content) -> bool {
+        true
+    }
+
+    fn append(&mut self, cut: &Cut) -> Result<()> {
+        self.cross_link();
+        self.stored.apply(cut);
+        self.check_crash_point();
+        self.check_existence();
+        Ok(())
+    }
+
+    fn require_in_place(&self) -> Result<()> {
+        Ok(())
+    }
+}

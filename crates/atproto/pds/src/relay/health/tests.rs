@@ -1,0 +1,175 @@
+//! Tests the verdict on a relay, and what is stored of it.
+
+use super::*;
+
+fn at(second: u64) -> Local {
+    Local { now: second * 1_000, seq: 10, subscribed: true }
+}
+
+fn check(health: &mut Health, second: u64, status: &str, seq: Option<u64>) -> Option<Fault> {
+    health.checked(at(second), 10, Check::Reported(&Report { status: Some(status.into()), seq, accounts: None }));
+    health.fault()
+}
+
+/// Regression: a relay at its rate limit stays connected and active, and was healthy until a crawl request.
+#[test]
+fn cursor_that_is_behind_and_still_for_a_minute_is_a_fault_until_it_catches_up() {
+    for (status, seq) in [("active", Some(4)), ("active", Some(0)), ("offline", None)] {
+        let mut health = Health::default();
+        assert_eq!(check(&mut health, 100, status, seq), None);
+        assert_eq!(check(&mut health, 159, status, seq), None);
+        assert_eq!(check(&mut health, 160, status, seq), Some(Fault::Unread));
+        health.checked(at(220), 10, Check::Failed);
+        assert!(health.fault().is_some() && health.is_check_due(280_000));
+        assert_eq!(check(&mut health, 280, "active", Some(10)), None);
+    }
+}
+
+#[test]
+fn slow_relay_and_quiet_pds_are_healthy() {
+    let mut health = Health::default();
+    for (second, cursor) in [(0, 1), (59, 2), (118, 2), (119, 10), (900, 10)] {
+        assert_eq!(check(&mut health, second, "active", Some(cursor)), None, "{second}");
+    }
+    assert!(!health.is_check_due(u64::MAX));
+}
+
+#[test]
+fn cursor_that_moves_but_is_minutes_behind_is_a_fault() {
+    let mut health = Health::default();
+    let faults = [(0, 1), (50, 2), (100, 3), (120, 4), (180, 5), (240, 10)]
+        .map(|(second, cursor)| check(&mut health, second, "active", Some(cursor)).is_some());
+    assert_eq!(faults, [false, false, false, true, true, false]);
+}
+
+/// Ticks once a second, with one event a second, against a relay that stops at event 100.
+#[test]
+fn stall_is_found_within_70_seconds_and_startup_checks_nothing() {
+    let mut health = Health::default();
+    health.tick(at(0), 0);
+    assert!(!health.is_check_due(u64::MAX));
+    let found = (1..300).find(|&second| {
+        let local = Local { seq: second, ..at(second) };
+        health.tick(local, second);
+        if health.is_check_due(local.now) {
+            let report = Report { status: Some("active".into()), seq: Some(second.min(100)), accounts: None };
+            health.checked(local, second, Check::Reported(&report));
+        }
+        health.fault().is_some()
+    });
+    assert!(found.is_some_and(|second| (160..=170).contains(&second)), "{found:?}");
+}
+
+#[test]
+fn cursor_that_stops_short_is_probed_once() {
+    for (cursor, fault) in [(9, Some(Fault::Unread)), (10, None), (11, None)] {
+        let mut health = Health::default();
+        check(&mut health, 0, "active", Some(9));
+        assert_eq!([29_000, 30_000].map(|now| health.take_probe(now)), [false, true]);
+        health.probed(30_000, 10);
+        let report = Report { status: Some("active".into()), seq: Some(cursor), accounts: None };
+        for second in [35, 100] {
+            health.checked(Local { seq: 11, ..at(second) }, 11, Check::Reported(&report));
+            assert!(!health.take_probe(second * 1_000));
+        }
+        assert_eq!(health.fault(), fault);
+    }
+}
+
+#[test]
+fn cursors_match_the_golden_file_and_outlast_a_restart() {
+    const URL: &str = "https://relay.test";
+    let (mut health, mut state, mut lines) = (Health::default(), State::default(), Vec::new());
+    let line = |value: &ServerValue| format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
+    lines.push(line(&health.unstored_values(&state, URL)[0]));
+    state.sequence.note(crate::sequence::Seq(10));
+    for (second, status) in [(0, "active"), (60, "active"), (120, "banned")] {
+        let fault = check(&mut health, second, status, Some(4));
+        let value = health.unstored_values(&state, URL).remove(0);
+        lines.push(line(&value));
+        state.values.set(&value, state.newest);
+        let mut loaded = Health::load(&state, URL);
+        assert_eq!(loaded.fault(), fault);
+        for second in [0, 60] {
+            loaded.tick(Local { subscribed: false, ..at(second) }, 0);
+        }
+        assert!(loaded.fault().is_some() && !loaded.is_check_due(u64::MAX));
+    }
+    assert_eq!(lines.concat(), include_str!("../../../golden/relay-cursors-1.txt"));
+}
+
+#[test]
+fn problems_in_the_earlier_format_outlast_an_upgrade() {
+    const URL: &str = "https://relay.test";
+    let lines = include_str!("../../../golden/relay-stalls-1.txt").lines();
+    for (line, fault) in lines.zip([None, Some(Fault::Unread), Some(Fault::Banned)]) {
+        let (name, text) = line.split_once(' ').expect("a name and a value");
+        let mut state = State::default();
+        state.sequence.note(crate::sequence::Seq(10));
+        state.values.set(&ServerValue { name: name.into(), bytes: text.into(), expires: None }, state.newest);
+        let mut health = Health::load(&state, URL);
+        assert_eq!((health.fault(), health.confirmed), (fault, 4));
+        check(&mut health, 0, "active", Some(10));
+        for value in health.unstored_values(&state, URL) {
+            state.values.set(&value, state.newest);
+        }
+        assert_eq!(Health::load(&state, URL).fault(), None);
+    }
+}
+
+#[test]
+fn advice_names_the_cause_from_the_counts() {
+    for (subscribed, events, cause) in
+        [(true, 2_600, "hourly limit is about 2600"), (false, 9, "no subscriber"), (true, 9, "check-relay")]
+    {
+        let advice = Fault::Unread.advice("/data", subscribed, events, 100);
+        assert!(advice.contains(cause), "{advice}");
+    }
+}
+
+/// Regression: the fault ended when the sequence passed the cursor, although the relay skips the events up to it.
+#[test]
+fn relay_that_was_ahead_stays_a_fault_after_the_sequence_passes_its_cursor() {
+    let mut health = Health::default();
+    let ahead = Some(Fault::Ahead(12));
+    assert_eq!(check(&mut health, 0, "idle", Some(12)), ahead);
+    let later = Local { seq: 30, ..at(100) };
+    for (status, seq, fault) in [("idle", 12, ahead), ("banned", 12, Some(Fault::Banned)), ("active", 30, ahead)] {
+        let report = Report { status: Some(status.into()), seq: Some(seq), accounts: None };
+        health.checked(later, 30, Check::Reported(&report));
+        assert_eq!(health.fault(), fault, "{status}");
+    }
+    for outcome in [Check::Failed, Check::HostNotFound, Check::Reported(&Report::default())] {
+        health.checked(later, 30, outcome);
+        assert_eq!(health.fault(), ahead, "{outcome:?}");
+    }
+}
+
+#[test]
+fn remedy_names_the_highest_cursor_that_was_ahead_even_during_a_ban() {
+    let mut health = Health::default();
+    check(&mut health, 0, "idle", Some(12));
+    check(&mut health, 60, "banned", Some(20));
+    assert_eq!(check(&mut health, 120, "idle", Some(15)), Some(Fault::Ahead(20)));
+}
+
+#[test]
+fn relay_that_drops_the_method_recovers_with_an_accepted_crawl_request() {
+    let (mut health, no_method) = (Health::default(), Report::default());
+    check(&mut health, 0, "active", Some(4));
+    health.checked(at(60), 10, Check::Reported(&no_method));
+    assert_eq!(health.fault(), Some(Fault::Unread));
+    health.crawl_requested(61_000, Crawl::Accepted);
+    health.checked(at(66), 10, Check::Reported(&no_method));
+    assert_eq!(health.fault(), None);
+}
+
+#[test]
+fn another_subscriber_does_not_stand_in_for_the_relay() {
+    for outcome in [Check::HostNotFound, Check::Failed, Check::Reported(&Report::default())] {
+        let mut health = Health::default();
+        health.checked(at(0), 10, outcome);
+        health.checked(at(60), 10, outcome);
+        assert_eq!((health.fault(), health.take_introduction(1)), (Some(Fault::Unread), false), "{outcome:?}");
+    }
+}

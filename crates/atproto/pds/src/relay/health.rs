@@ -72,7 +72,7 @@ impl Fault {
             Self::Unread if !subscribed => "The firehose has no subscriber. Check that WebSocket connections reach \
                  this PDS at its public URL, and run `highwater pds announce --force`"
                 .to_owned(),
-            Self::Unread => "It may be disconnected, or slowed by a limit that earlier hours have used up. Run \
+            Self::Unread => "It may be new, disconnected, or slowed by a limit that earlier hours have used up. Run \
                  `highwater pds announce --force`, and see which accounts are affected with `highwater pds check-relay`"
                 .to_owned(),
         }
@@ -160,7 +160,7 @@ pub struct Health {
     behind_since: Option<u64>,
     /// The newest event that has been checked, or that was there at startup.
     newest: u64,
-    /// It needs no event up to this one. At first that is the newest event from before it was configured.
+    /// It needs no event up to this one.
     confirmed: u64,
     deadline: Option<Deadline>,
     /// The last event whose deadline has passed.
@@ -178,8 +178,9 @@ impl Health {
     pub fn load(state: &State, url: &str) -> Self {
         let ahead_at = stored_ahead(state, url);
         let newest = state.sequence.durable;
+        // A new relay, an upgrade and a restore all begin with no event confirmed.
         let Entry { word, number: confirmed } =
-            stored_cursor(state, url).unwrap_or(Entry { word: "assumed", number: newest });
+            stored_cursor(state, url).unwrap_or(Entry { word: "assumed", number: 0 });
         let banned = (word == "banned").then_some(Fault::Banned);
         let unread = (word == "unread").then_some(Fault::Unread);
         let cursor = if word == "assumed" || confirmed == 0 {
@@ -220,7 +221,9 @@ impl Health {
             _ => Entry { word: "read", number: self.confirmed },
         };
         let cursor = stored::change(state, cursor_name(url), entry);
-        [self.unstored(state, url), cursor, self.introduction.unstored(state, url)].into_iter().flatten().collect()
+        let stage = self.introduction.unstored(state, url);
+        let probes = self.introduction.unstored_probes(state, url);
+        [self.unstored(state, url), cursor, stage, probes].into_iter().flatten().collect()
     }
 
     /// The fault as of the last check.
@@ -245,6 +248,10 @@ impl Health {
         if newest > self.newest && !is_watched {
             let due = local.now + if self.last_check == Some(Evidence::NoCursor) { BUSY_MS } else { SETTLE_MS };
             self.check_at = Some(self.check_at.map_or(due, |at| at.min(due)));
+        }
+        // The relay has told the introduction that its cursor is gone, so what it confirmed no longer holds.
+        if self.introduction.lacks_cursor() && self.cursor.seq() > Some(0) {
+            self.check_at = Some(local.now);
         }
         if self.phase != Phase::Unchecked {
             return;
@@ -339,6 +346,10 @@ impl Health {
     fn claims_to_read(&self, status: Option<&str>) -> bool {
         match status {
             Some(status) => matches!(status, "active" | "throttled"),
+            // Earlier releases did not store that it accepted a crawl request, and a startup makes none.
+            None if self.phase == Phase::Quiet && self.last_crawl.is_none() => {
+                self.fault.is_none() && self.introduction.may_predate_tracking()
+            }
             None => self.last_crawl == Some(Crawl::Accepted),
         }
     }

@@ -1,6 +1,6 @@
 //! Runs the relay decisions against a model of indigo, with seeded writes, outages, strangers and restarts.
 
-use super::health::{Check, Health};
+use super::health::{Check, Fault, Health};
 use super::{Crawl, Local, Monitor, Report, introduction};
 use crate::sequence::Seq;
 use crate::state::State;
@@ -57,6 +57,8 @@ struct World {
     has_stranger: bool,
     /// There has been no event and no crawl request since startup.
     is_idle: bool,
+    /// The probes that the last accepted crawl request still allows for a relay without a cursor.
+    probes_allowed: u64,
     requests: u64,
     relay: Relay,
 }
@@ -76,7 +78,6 @@ impl World {
     fn restart(&mut self) {
         let (fault, requests) = (self.health.fault(), self.requests);
         self.health = Health::load(&self.state, URL);
-        self.store();
         self.is_idle = true;
         self.monitor = Monitor::new(self.local().seq, false, false);
         (self.joins, self.has_stranger, self.relay.connection) = (0, false, None);
@@ -97,6 +98,10 @@ impl World {
         self.relay.knows_host |= result == Crawl::Accepted;
         self.monitor.crawled(self.local(), result);
         self.health.crawl_requested(self.local().now, result);
+        if result == Crawl::Accepted {
+            self.probes_allowed = 3;
+        }
+        self.store();
     }
 
     /// Makes the calls of the server's thread for one relay, in its order.
@@ -147,7 +152,11 @@ impl World {
             }
         }
         if self.health.take_probe(local.now) {
-            assert!(!self.is_idle, "seed {}: a probe after an idle startup", self.seed);
+            if self.relay.reported == 0 && self.probes_allowed > 0 {
+                self.probes_allowed -= 1;
+            } else {
+                assert!(!self.is_idle, "seed {}: a probe after an idle startup", self.seed);
+            }
             self.health.probed(local.now, self.local().seq);
             self.send(0, false);
         }
@@ -255,7 +264,7 @@ fn strangers_change_neither_the_sequence_nor_the_verdict() {
         let (mut world, mut random) = with_new_relay(seed, Condition::CutOff);
         world.disturb(&mut random);
         world.run(130, &mut random);
-        assert_eq!((world.events.len(), world.health.fault()), (1, None), "seed {seed}");
+        assert_eq!((world.events.len(), world.health.fault()), (1, Some(Fault::Unread)), "seed {seed}");
         world.request_crawl();
         world.run(270, &mut random);
         world.disturb(&mut random);
@@ -349,4 +358,70 @@ fn restart_tells_a_resting_cursor_from_a_stall_without_an_event() {
             assert_eq!(world.health.fault().is_some(), is_fault, "seed {seed}");
         }
     }
+}
+
+/// Regression: the events from before a relay was configured, or lost its data, counted as read.
+#[test]
+fn relay_that_connects_unasked_to_an_idle_pds_is_a_fault_until_it_is_asked() {
+    let (mut world, mut random) = with_new_relay(0, Condition::Up);
+    for _ in 0..2 {
+        let events = world.events.len();
+        world.run(70, &mut random);
+        assert_eq!((world.health.fault(), world.events.len()), (Some(Fault::Unread), events));
+        world.request_crawl();
+        world.run(200, &mut random);
+        assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS));
+        world.restart();
+        world.relay = Relay { knows_host: true, ..Relay::default() };
+    }
+}
+
+/// Regression: an upgrade or a restore leaves no stored cursor, and every event then counted as read.
+#[test]
+fn startup_without_a_stored_cursor_finds_only_real_faults() {
+    use Condition::{GaveUp, Throttled, Up, WithoutStatus};
+    for (condition, is_fault) in [(Up, false), (WithoutStatus, false), (Throttled, true), (GaveUp, true)] {
+        for seed in 0..20 {
+            let (mut world, mut random) = with_reading_relay(seed, 130);
+            world.relay.condition = condition;
+            world.send(0, false);
+            world.send(1, false);
+            let events = world.events.len();
+            world.state.values = State::default().values;
+            world.restart();
+            world.run(70, &mut random);
+            assert_eq!((world.health.fault().is_some(), world.events.len()), (is_fault, events), "{condition:?}");
+            let requests = world.requests;
+            world.restart();
+            world.run(70, &mut random);
+            assert_eq!(world.health.fault().is_some(), is_fault, "{condition:?}");
+            assert!(condition == Throttled || world.requests == requests, "{condition:?} is dialed again");
+        }
+    }
+}
+
+/// Regression: a restart forgot the crawl request, so a relay that connected afterwards never got a cursor.
+#[test]
+fn restart_continues_the_probes_of_a_crawl_request() {
+    for seconds in [0, 13, 100] {
+        let (mut world, mut random) = with_new_relay(seconds, Condition::CutOff);
+        world.request_crawl();
+        world.run(seconds, &mut random);
+        world.restart();
+        world.relay.condition = Condition::Up;
+        world.run(200, &mut random);
+        assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS), "{seconds} s");
+    }
+}
+
+#[test]
+fn restarts_and_strangers_add_no_probes() {
+    let (mut world, mut random) = with_new_relay(0, Condition::CutOff);
+    world.request_crawl();
+    for _ in 0..10 {
+        world.restart();
+        world.has_stranger = true;
+        world.run(20, &mut random);
+    }
+    assert_eq!(world.events.len(), 4);
 }

@@ -10,6 +10,7 @@ use highwater_base::Lock as _;
 use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
 use highwater_disk::SystemClock;
 use highwater_host::{Host, Refused};
+use highwater_node::data_dir::rehearsal;
 use highwater_pds::relay::delivery::{Lookup, Verdict};
 use highwater_pds::relay::health::{Check, Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
@@ -51,6 +52,8 @@ struct RelayState {
     unreachable: Option<String>,
     accepted_ms: Option<u64>,
     outcome: Option<CrawlOutcome>,
+    /// A crawl request has changed `health`, which only the relay's own thread stores.
+    has_new_request: bool,
 }
 
 struct Relay {
@@ -140,9 +143,6 @@ impl Relays {
             let (this, context) = (Arc::clone(self), Arc::clone(context));
             std::thread::spawn(move || {
                 let relay = &this.relays[index];
-                // Records where a newly configured relay begins, so that a restart knows which events it must confirm.
-                let health = relay.lock_state().health.clone();
-                this.store(&relay.url, &health);
                 while this.host.ended().is_none() {
                     this.tick(relay, &context);
                     std::thread::sleep(TICK);
@@ -158,8 +158,12 @@ impl Relays {
         let newest = self.host.state(|state| state.sequence.durable);
         let mut state = relay.lock_state();
         let fault = state.health.fault();
-        state.health.tick(local, newest);
-        let has_new_fault = state.health.fault() != fault;
+        // No relay is meant to read a rehearsal.
+        if rehearsal::check().is_ok() {
+            state.health.tick(local, newest);
+        }
+        let has_new_request = std::mem::take(&mut state.has_new_request);
+        let has_changed = has_new_request || state.health.fault() != fault;
         let is_scheduled = state.monitor.tick(local);
         let is_health_due = state.health.is_check_due(local.now);
         let is_introduction_due = state.health.introduction().tick(local, joins);
@@ -171,11 +175,11 @@ impl Relays {
             }
             self.look_up_unconfirmed(relay);
         } else if is_introduction_due {
-            // Any subscriber can prompt this check, so it must not affect the relay's health.
+            // Any subscriber can prompt this check, so its failure must not affect the relay's health.
             let response = self.host_status(relay);
             let afterwards = self.local(local.subscribed);
             relay.lock_state().health.introduction().checked(afterwards, response.check());
-        } else if !has_new_fault {
+        } else if !has_changed {
             return;
         }
         let pending = relay.lock_state().health.introduction().clone();
@@ -239,7 +243,7 @@ impl Relays {
     }
 
     fn call(&self, relay: &Relay, method: &str, body: Option<String>) -> Result<(u16, Value), RelayError> {
-        highwater_node::data_dir::rehearsal::check()?;
+        rehearsal::check()?;
         let (verb, url) = (
             if body.is_some() { Verb::Post } else { Verb::Get },
             format!("{}/xrpc/com.atproto.sync.{method}", relay.url),
@@ -380,6 +384,7 @@ impl Relays {
         let local = Local { now: self.clock.monotonic(), ..local };
         state.monitor.crawled(local, result);
         state.health.crawl_requested(local.now, result);
+        state.has_new_request = true;
         state.outcome = Some(crawl_outcome.clone());
         if result != Crawl::Failed {
             state.unreachable = None;

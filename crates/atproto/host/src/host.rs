@@ -117,10 +117,10 @@ impl Host {
         Subscription::new(Arc::clone(&self.shared), cursor)
     }
 
-    /// The accounts that have an event after `cursor`. `None` if some of those events have expired or cannot be read,
-    /// or if they take more than one read of the largest size.
+    /// The accounts that have an event after `cursor`, each with whether one is an `#account`. `None` if some of those
+    /// events have expired or cannot be read, or if they take more than one read of the largest size.
     #[must_use]
-    pub fn accounts_after(&self, cursor: u64) -> Option<std::collections::BTreeSet<highwater_pds::AccountId>> {
+    pub fn accounts_after(&self, cursor: u64) -> Option<std::collections::BTreeMap<highwater_pds::AccountId, bool>> {
         crate::subscription::accounts_after(&self.shared, cursor)
     }
 

@@ -15,7 +15,7 @@ use highwater_pds::cursor::{self, Start};
 use highwater_pds::frame::{self, Kind};
 use highwater_pds::record::{EVENT_HEAD_BYTES, decode_event};
 use highwater_pds::{AccountId, State};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
@@ -299,7 +299,7 @@ impl Subscription {
 }
 
 /// See [`crate::Host::accounts_after`].
-pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeSet<AccountId>> {
+pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeMap<AccountId, bool>> {
     let state = shared.state();
     let start = state.events.start_after(cursor)?;
     let end = state.events.end;
@@ -308,16 +308,16 @@ pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeSet<Ac
     if has_expired || end - start.offset > READ_BYTES_MAX {
         return None;
     }
-    let mut accounts = BTreeSet::new();
+    let mut accounts = BTreeMap::new();
     let mut offset = start.offset;
     while offset < end {
         let mut input = Reader::new(shared.read_some(EVENTS, offset, end - offset).ok()?);
         // Without a complete event, the loop would not advance.
         complete_event_len(&input)?;
         while let Some(length) = complete_event_len(&input) {
-            let (seq, _, account, ..) = decode_event(&mut input).ok()?;
+            let (seq, _, account, kind, _) = decode_event(&mut input).ok()?;
             if seq.0 > cursor {
-                accounts.insert(account);
+                *accounts.entry(account).or_insert(false) |= kind == Kind::Account;
             }
             offset += length as u64;
         }

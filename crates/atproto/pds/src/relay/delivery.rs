@@ -19,6 +19,19 @@ pub enum Lookup {
     Failed(String),
 }
 
+impl Lookup {
+    /// Whether the relay needs none of an account's unconfirmed events. `has_status_event` says whether those include
+    /// an `#account`.
+    #[must_use]
+    pub fn confirms(&self, position: Option<Position>, rev: Option<Tid>, has_status_event: bool) -> bool {
+        match self {
+            // It has read our latest status, or reports one that we never send. So it drops the commits by choice.
+            Self::Inactive(status) if !has_status_event || status.as_deref() == Some("throttled") => true,
+            _ => Verdict::of(position, [rev, rev], self) == Verdict::Current,
+        }
+    }
+}
+
 /// How a relay's view of an account differs from this server's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
@@ -70,6 +83,22 @@ impl Verdict {
 mod tests {
     use super::*;
     use crate::account::Status;
+
+    /// Regression: a relay's own takedown made its resting cursor look like a stall.
+    #[test]
+    fn takedown_is_the_relays_own_unless_it_may_have_missed_a_status() {
+        let rev = Some(Tid::after(None, 1, 0));
+        for (lookup, expected) in [
+            (Lookup::Inactive(Some("takendown".into())), [true, false]),
+            (Lookup::Inactive(Some("throttled".into())), [true, true]),
+            (Lookup::Active(rev), [true, true]),
+            (Lookup::Active(None), [false, false]),
+            (Lookup::NotFound, [false, false]),
+        ] {
+            let confirms = |has_status_event| lookup.confirms(Some(Position::Active), rev, has_status_event);
+            assert_eq!([false, true].map(confirms), expected, "{lookup:?}");
+        }
+    }
 
     #[test]
     fn verdict_compares_the_status_and_then_the_revision() {

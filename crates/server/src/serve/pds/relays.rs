@@ -11,7 +11,7 @@ use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Ver
 use highwater_disk::SystemClock;
 use highwater_host::{Host, Refused};
 use highwater_node::data_dir::rehearsal;
-use highwater_pds::relay::delivery::{Lookup, Verdict};
+use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Check, Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
 use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, introduction, is_transient};
@@ -200,18 +200,15 @@ impl Relays {
     fn look_up_unconfirmed(&self, relay: &Relay) {
         let Some(cursor) = relay.lock_state().health.cursor_to_look_up(self.clock.monotonic()) else { return };
         let Some(accounts) = self.host.accounts_after(cursor) else { return };
-        if accounts.into_iter().all(|account| self.is_current(relay, account)) {
+        if accounts.into_iter().all(|(account, has_status_event)| self.is_current(relay, account, has_status_event)) {
             relay.lock_state().health.found_current(self.clock.monotonic(), cursor);
         }
     }
 
-    fn is_current(&self, relay: &Relay, account: AccountId) -> bool {
+    fn is_current(&self, relay: &Relay, account: AccountId, has_status_event: bool) -> bool {
         let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return false };
         let Some(lookup) = self.look_up(&relay.url, row.did.as_str()) else { return false };
-        // The relay drops the commits of an account over its limit, which has a notice of its own.
-        let is_over_limit = matches!(&lookup, Lookup::Inactive(Some(status)) if status == "throttled");
-        let rev = row.head.map(|head| head.rev);
-        is_over_limit || Verdict::of(row.position(), [rev, rev], &lookup) == Verdict::Current
+        lookup.confirms(row.position(), row.head.map(|head| head.rev), has_status_event)
     }
 
     fn probe(&self, relay: &Relay) {

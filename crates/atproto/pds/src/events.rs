@@ -77,6 +77,12 @@ impl Events {
         self.points.get(next.checked_sub(1)?).copied()
     }
 
+    /// Estimates the retained events after `time`. It is too high by at most the events between two index points.
+    pub(crate) fn count_after(&self, time: Micros) -> u64 {
+        let start = self.points.iter().rfind(|point| point.at <= time).or(self.points.front());
+        start.map_or(0, |point| self.count - point.ordinal)
+    }
+
     /// Expires events, one index point at a time, that are older than `before` or exceed `bytes_max`. Events from
     /// `keep_from` on are kept regardless. Returns the new start offset, if it moved.
     pub fn expire(&mut self, before: Micros, bytes_max: u64, keep_from: Option<Micros>) -> Option<u64> {

@@ -14,6 +14,8 @@ mod stored;
 mod tests;
 
 use crate::account::AccountId;
+use crate::events::Events;
+use crate::time::Micros;
 use highwater_base::Backoff;
 use std::collections::BTreeMap;
 
@@ -204,6 +206,12 @@ impl Monitor {
 #[must_use]
 pub fn events_per_hour(account_limit: u64) -> u64 {
     account_limit.saturating_add(2_500)
+}
+
+/// Estimates the events of the last hour from their stored index, which outlasts a restart or a change of leader.
+#[must_use]
+pub fn events_in_last_hour(events: &Events, now: Micros) -> u64 {
+    events.count_after(Micros(now.0.saturating_sub(HOUR_MS * 1_000)))
 }
 
 /// Events by account in the current hour.

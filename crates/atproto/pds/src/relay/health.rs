@@ -54,7 +54,7 @@ pub enum Fault {
 
 impl Fault {
     /// The likely cause and the remedy. `data` is the data directory as a word of a shell command, and `events` the
-    /// count of the current hour.
+    /// count of the last hour.
     #[must_use]
     pub fn advice(self, data: &str, subscribed: bool, events: u64, account_limit: u64) -> String {
         let limit = super::events_per_hour(account_limit);
@@ -65,8 +65,8 @@ impl Fault {
             ),
             Self::Banned => "Ask its operator to lift the ban, and run `highwater pds announce --force`".to_owned(),
             Self::Unread if events >= limit => format!(
-                "This PDS has sent {events} events this hour, and a relay's hourly limit is about {limit}. It \
-                 continues as the hour passes. Find the busiest account with `highwater pds status`, or ask the \
+                "This PDS has sent about {events} events in an hour, and a relay's hourly limit is about {limit}. \
+                 It continues as the hour passes. Find the busiest account with `highwater pds status`, or ask the \
                  relay's operator for a higher limit"
             ),
             Self::Unread if !subscribed => "The firehose has no subscriber. Check that WebSocket connections reach \

@@ -73,3 +73,23 @@ fn events_are_counted_by_account_for_an_hour() {
     assert_eq!(events.summary(HOUR_MS), (0, None));
     assert_eq!(events.count(AccountId(2), HOUR_MS), 1);
 }
+
+/// Regression: the count was in memory, so a restart lost the hourly limit as the cause of a stall.
+#[test]
+fn last_hour_is_counted_from_the_stored_index() {
+    let mut events = Events::default();
+    for second in 1..=3_000 {
+        events.push(&crate::record::Event {
+            seq: crate::sequence::Seq(second),
+            at: Micros(second * 1_000_000),
+            account: AccountId(1),
+            kind: crate::frame::Kind::Commit,
+            frame: bytes::Bytes::new(),
+            place: 0..100,
+        });
+    }
+    for (second, exact) in [(3_000, 3_000), (4_000, 2_600), (9_000, 0)] {
+        let estimate = events_in_last_hour(&events, Micros(second * 1_000_000));
+        assert!((exact..=exact + 256).contains(&estimate), "{estimate} at {second} s");
+    }
+}

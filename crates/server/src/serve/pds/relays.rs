@@ -14,7 +14,7 @@ use highwater_node::data_dir::rehearsal;
 use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Check, Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
-use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, introduction, is_transient};
+use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction, is_transient};
 use highwater_pds::{AccountId, Fact};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
@@ -336,7 +336,8 @@ impl Relays {
             ));
         }
         let subscribed = !self.host.status().subscribers.is_empty();
-        let (events, _) = self.host.hourly_events();
+        let now = self.host.now();
+        let events = self.host.state(|state| events_in_last_hour(&state.events, now));
         Some(format!("{fault}. {}", fault.advice(&self.data, subscribed, events, self.host.options().account_limit)))
     }
 

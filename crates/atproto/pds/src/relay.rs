@@ -58,6 +58,12 @@ impl Crawl {
     }
 }
 
+/// Whether a response's body is a web page. Many sites serve one with status 200 at every path.
+#[must_use]
+pub fn is_web_page(body: &[u8]) -> bool {
+    body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body).trim_ascii_start().starts_with(b"<")
+}
+
 /// Whether an HTTP status indicates a temporary failure.
 #[must_use]
 pub fn is_transient(status: u16) -> bool {

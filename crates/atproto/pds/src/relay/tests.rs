@@ -93,3 +93,9 @@ fn last_hour_is_counted_from_the_stored_index() {
         assert!((exact..=exact + 256).contains(&estimate), "{estimate} at {second} s");
     }
 }
+
+#[test]
+fn only_markup_is_a_web_page() {
+    let bodies = ["<html>", "\u{feff}\n<!doctype html>", "", "OK", "{}"];
+    assert_eq!(bodies.map(|body| is_web_page(body.as_bytes())), [true, true, false, false, false]);
+}

@@ -14,7 +14,9 @@ use highwater_node::data_dir::rehearsal;
 use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Check, Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
-use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction, is_transient};
+use highwater_pds::relay::{
+    CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction, is_transient, is_web_page,
+};
 use highwater_pds::{AccountId, Fact};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
@@ -40,6 +42,8 @@ enum RelayError {
     Refused(#[from] std::io::Error),
     #[error("status {0}")]
     Status(u16),
+    #[error("its URL serves a web page, so it may not be a relay")]
+    WebPage,
 }
 
 #[derive(Default)]
@@ -247,12 +251,19 @@ impl Relays {
         );
         let response =
             self.client.as_ref().map_err(Arc::clone)?.manage(verb, &url, None, body.as_deref().map(str::as_bytes))?;
+        if (200..300).contains(&response.status) && is_web_page(&response.body) {
+            return Err(RelayError::WebPage);
+        }
         Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
     }
 
     fn host_status(&self, relay: &Relay) -> HostStatus {
         let method = format!("getHostStatus?hostname={}", self.hostname.replace(':', "%3A"));
-        let response = self.call(relay, &method, None);
+        let response = match self.call(relay, &method, None) {
+            // A relay that lacks the method may serve its home page instead.
+            Err(RelayError::WebPage) => Ok((404, Value::Null)),
+            response => response,
+        };
         let is_unknown = response.as_ref().is_ok_and(|(_, body)| body["error"] == "HostNotFound");
         let has_read_nothing = response.as_ref().is_ok_and(|(_, body)| body["seq"].as_i64().is_some_and(|seq| seq < 0));
         let report = response.and_then(|(status, body)| match status {
@@ -363,16 +374,19 @@ impl Relays {
     }
 
     fn request_crawl(&self, relay: &Relay, local: Local) -> CrawlOutcome {
-        let (result, message) =
-            match self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string())) {
-                Ok((status, body)) => {
-                    let why = text(&body["message"]).or_else(|| text(&body["error"])).unwrap_or_default();
-                    (Crawl::of(status, body["error"].as_str()), format!("status {status}: {why}"))
-                }
-                Err(why) => (Crawl::Failed, why.to_string()),
-            };
+        let response = self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string()));
+        // A web page is no evidence that a relay reads. It is only a warning here, since the request did not fail.
+        let is_page = matches!(response, Err(RelayError::WebPage));
+        let (result, message) = match response {
+            Ok((status, body)) => {
+                let why = text(&body["message"]).or_else(|| text(&body["error"])).unwrap_or_default();
+                (Crawl::of(status, body["error"].as_str()), format!("status {status}: {why}"))
+            }
+            Err(why) if is_page => (Crawl::Accepted, why.to_string()),
+            Err(why) => (Crawl::Failed, why.to_string()),
+        };
         let (outcome, message) = match result {
-            Crawl::Accepted => ("asked", None),
+            Crawl::Accepted => ("asked", is_page.then_some(message)),
             Crawl::Rejected => ("refused", Some(message)),
             Crawl::Failed => ("failed", Some(message)),
         };
@@ -381,7 +395,7 @@ impl Relays {
         let mut state = relay.lock_state();
         let local = Local { now: self.clock.monotonic(), ..local };
         state.monitor.crawled(local, result);
-        state.health.crawl_requested(local.now, result);
+        state.health.crawl_requested(local.now, if is_page { Crawl::Rejected } else { result });
         state.has_new_request = true;
         state.outcome = Some(crawl_outcome.clone());
         if result != Crawl::Failed {

@@ -93,11 +93,22 @@ async fn confirm_restored(context: &Context, id: AccountId) -> Result<bool> {
             && document.handle().as_ref() == Some(&row.handle)
     };
     if is_unchanged {
-        let update =
-            Update { deactivated: Some(before != WAS_ACTIVE), private: cleared(&[RESTORED]), ..Update::default() };
+        let update = Update {
+            handle: handle_to_repeat(&row, &before),
+            deactivated: Some(before != WAS_ACTIVE),
+            private: cleared(&[RESTORED]),
+            ..Update::default()
+        };
         context.update_identity(id.into(), update).await?;
     }
     Ok(is_unchanged)
+}
+
+/// The handle of a restored account that stays inactive, so that it gets `#identity` as an active one does. Setting a
+/// handle takes a lock that all accounts share, so the active ones go without.
+fn handle_to_repeat(row: &Account, before: &str) -> Option<Handle> {
+    let stays_inactive = before != WAS_ACTIVE || row.standing.suspended || row.standing.taken_down;
+    stays_inactive.then(|| row.handle.clone())
 }
 
 async fn reconcile_locked(context: &Context, id: AccountId) -> Result<()> {
@@ -131,6 +142,9 @@ async fn reconcile_locked(context: &Context, id: AccountId) -> Result<()> {
         update.key = publish_key(context, &row, &current).await?;
         is_ours = update.key.is_some() || current.document.key() == Some(&row.key.public);
         handles::follow(context, &row, &current.document, &mut update).await;
+    }
+    if is_ours && update.handle.is_none() {
+        update.handle = restored.as_ref().and_then(|before| handle_to_repeat(&row, before));
     }
     if genesis.is_some() || restored.is_some() {
         update.deactivated = Some(!is_ours || restored.is_some_and(|before| before != WAS_ACTIVE));

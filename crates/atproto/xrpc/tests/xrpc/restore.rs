@@ -168,6 +168,23 @@ fn restore_follows_the_directory_before_announcing() {
     assert!([left, resting].iter().all(|person| restored.row(&person.did).standing.deactivated));
 }
 
+/// Regression: only an account that became active got `#identity`, so a new relay never had the others'.
+#[test]
+fn restore_announces_the_identity_of_inactive_accounts() {
+    let network = Network::start();
+    let home = network.server();
+    let [resting, locked] = ["resting", "locked"].map(|name| home.sign_up(name));
+    home.call_as(&resting, "server.deactivateAccount", json!({})).ok_empty();
+    home.operate(&locked.did, "lock", &json!({})).ok();
+    let (_home, backup) = back_up(&network, home);
+    let restored = network.server_in(backup);
+    restored.start_upkeep();
+    wait_until("the accounts are announced", || restored.unannounced() == 0);
+    for person in [resting, locked] {
+        assert_eq!(restored.events(&person.did)[4..], ["#identity", "#account"]);
+    }
+}
+
 #[test]
 fn restore_with_the_wrong_rotation_key_waits_for_the_right_one() {
     let network = Network::start();

@@ -33,7 +33,7 @@ pub enum PdsCommand {
     /// Ask the relays in pds.relays whether they have each account's latest commit and status
     ///
     /// It changes nothing. Exit status: 0 if every relay is current, 4 if one differs, otherwise 5 if one did not
-    /// respond, 3 if there is no such account, 2 if no relays are configured.
+    /// respond or an account waits for the PLC directory, 3 if there is no such account, 2 if no relays are configured.
     CheckRelay {
         /// Handle or DID; all accounts by default
         account: Option<String>,

@@ -16,6 +16,7 @@ use serde_json::json;
 const FAILURES_MAX: usize = 3;
 const CURRENT: &str = "current";
 const UNKNOWN: &str = "unknown";
+const WAITING: &str = "waiting";
 
 /// What to do about each verdict.
 const ADVICE: [(&str, &str); 4] = [
@@ -64,12 +65,15 @@ pub(super) fn run(account: Option<String>, target: &Target) -> Result<()> {
         print(&results)?;
     }
     let count = |verdict: &str| results.iter().filter(|result| result.verdict == verdict).count();
-    let differing = results.len() - count(CURRENT) - count(UNKNOWN);
+    let differing = results.len() - count(CURRENT) - count(UNKNOWN) - count(WAITING);
     if differing > 0 {
         return Err(exit::with(Status::Differs, format!("{differing} of {} results differ", results.len())));
     }
     if count(UNKNOWN) > 0 {
         return Err(exit::with(Status::Later, "a relay did not respond correctly; check again later"));
+    }
+    if count(WAITING) > 0 {
+        return Err(exit::with(Status::Later, "an account waits for the PLC directory; see `highwater status`"));
     }
     Ok(())
 }
@@ -91,7 +95,7 @@ fn compare(server: &Server, relay: &str, accounts: &[Account]) -> Result<Vec<Com
         }
         let response = server.change(Verb::Post, &path(&account.did, "check-relay"), &json!({ "relay": relay }))?;
         let result: Comparison = response::parse(&response)?;
-        failures = if result.verdict == UNKNOWN { failures + 1 } else { 0 };
+        failures = if result.error.is_some() { failures + 1 } else { 0 };
         results.push(result);
     }
     Ok(results)

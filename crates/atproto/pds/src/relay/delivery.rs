@@ -48,6 +48,8 @@ pub enum Verdict {
     StatusDiffers,
     /// The lookup failed.
     Unknown,
+    /// The account's events are withheld until the PLC directory responds, so there is nothing to compare yet.
+    Waiting,
 }
 
 impl Verdict {
@@ -75,6 +77,7 @@ impl Verdict {
             Self::Missing => "missing",
             Self::StatusDiffers => "status-differs",
             Self::Unknown => "unknown",
+            Self::Waiting => "waiting",
         }
     }
 }

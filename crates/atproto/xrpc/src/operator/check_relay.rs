@@ -29,7 +29,8 @@ pub(super) async fn check(
     let lookup = lookup.ok_or_else(|| Failure::new(Code::InvalidRequest, format!("{relay} is not in pds.relays")))?;
     let row = context.account(before.id)?;
     let revisions = [before.head, row.head].map(|head| head.map(|head| head.rev));
-    let verdict = Verdict::of(row.position(), revisions, &lookup);
+    let is_waiting = context.check_not_waiting(row.id).is_err();
+    let verdict = if is_waiting { Verdict::Waiting } else { Verdict::of(row.position(), revisions, &lookup) };
     let status = row.position().map(|position| match position {
         Position::Active => "active",
         Position::Inactive(status) => status.as_str(),

@@ -9,6 +9,7 @@ use axum::http::StatusCode;
 use axum::routing::{any, get, post};
 use axum::{Json, Router};
 use highwater_host::Delivery;
+use highwater_pds::relay::delivery::Lookup;
 use highwater_repo::key::{Curve, SigningKey};
 use highwater_xrpc::operator::{self, Announcer, CrawlOutcome};
 use highwater_xrpc::{AppView, Services};
@@ -164,6 +165,10 @@ impl Announcer for NoRelays {
 
     fn relays(&self) -> Value {
         json!([])
+    }
+
+    fn look_up(&self, _: &str, _: &str) -> Option<Lookup> {
+        Some(Lookup::NotFound)
     }
 }
 

@@ -37,6 +37,7 @@ fn assert_waits(home: &AuthServer, person: &Person) {
     let did = &person.did;
     let session = home.try_login(did, PASSWORD).ok();
     assert_eq!((&session["active"], &session["status"]), (&json!(true), &Value::Null));
+    assert_eq!(home.operate(did, "check-relay", &json!({ "relay": "https://relay.test" })).ok()["verdict"], "waiting");
     for response in [
         home.post(&home.row(did), &person.token),
         home.server.get(&format!("/xrpc/com.atproto.sync.getRepoStatus?did={did}")),

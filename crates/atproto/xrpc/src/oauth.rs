@@ -137,6 +137,19 @@ pub(crate) fn routes() -> Router<Arc<Context>> {
         .route("/account", account_page)
 }
 
+/// Replaces the error of a request that no leader completed with a page, if `path` is a page of [`routes`].
+pub(crate) fn outage_response(path: &str, error: Response) -> Response {
+    if !matches!(path, "/oauth/authorize" | "/oauth/sessions" | "/oauth/reset-password" | "/account") {
+        return error;
+    }
+    let text = "The server could not finish this request. Reload this page in a moment, and resend the form if asked.";
+    let mut page = page::render(error.status(), &json!({ "title": "Try again", "error": text }));
+    if let Some(delay) = error.headers().get(header::RETRY_AFTER) {
+        page.headers_mut().insert(header::RETRY_AFTER, delay.clone());
+    }
+    page
+}
+
 async fn resource_metadata(State(context): State<Arc<Context>>) -> Json<Value> {
     let url = &context.options.public_url;
     Json(

@@ -12,6 +12,7 @@ use crate::context::Context;
 use crate::error::{Error, Name, Result};
 use crate::firehose::handshake;
 use crate::firehose::socket::{self, Frames, Next, POLICY};
+use crate::oauth::outage_response;
 use crate::operator;
 use crate::options::StreamOptions;
 use axum::Router;
@@ -177,7 +178,7 @@ impl Gateway {
             let remote = self.remote_leader();
             match (remote.or(leader.map(|_| self.link.node())), head.uri.path()) {
                 (None, path) if !self.link.is_replicated() && self.problem().is_some() => {
-                    return mount::unavailable(path, &self.problem().unwrap_or_default());
+                    return unavailable(path, &self.problem().unwrap_or_default());
                 }
                 (None, _) => {}
                 (Some(_), _) if remote.is_none() && first.is_none() => {}
@@ -213,7 +214,7 @@ impl Gateway {
             sleep(RETRY_PAUSE).await;
         }
         match self.problem() {
-            Some(problem) => mount::unavailable(head.uri.path(), &problem),
+            Some(problem) => unavailable(head.uri.path(), &problem),
             None => no_leader(head.uri.path()),
         }
     }
@@ -352,8 +353,12 @@ fn gateway_error(error: Error) -> Response {
     error.with(header::ACCESS_CONTROL_ALLOW_ORIGIN, HeaderValue::from_static("*")).into_response()
 }
 
+fn unavailable(path: &str, why: &str) -> Response {
+    outage_response(path, mount::unavailable(path, why))
+}
+
 fn no_leader(path: &str) -> Response {
-    let mut response = mount::unavailable(path, NO_LEADER);
+    let mut response = unavailable(path, NO_LEADER);
     response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
     response
 }
@@ -366,9 +371,26 @@ fn leader_failed(head: &Parts) -> Response {
         return no_leader(path);
     }
     let message = "the node that leads the PDS failed; a write may have been applied";
-    gateway_error(Error::new(Name::InternalServerError, message))
+    outage_response(path, gateway_error(Error::new(Name::InternalServerError, message)))
 }
 
 fn incomplete_body() -> Response {
     gateway_error(Error::new(Name::RequestTimeout, "the request body is incomplete"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a browser showed JSON when the leader died during a sign-up.
+    #[test]
+    fn outage_is_a_page_for_people_and_json_for_programs() {
+        for (path, is_page) in [("/oauth/authorize", true), ("/account", true), ("/oauth/token", false)] {
+            let (head, ()) = Request::post(path).body(()).expect("a request").into_parts();
+            for (response, status) in [(leader_failed(&head), 500), (no_leader(path), 503)] {
+                let is_html = response.headers()[header::CONTENT_TYPE].as_bytes().starts_with(b"text/html");
+                assert_eq!((response.status().as_u16(), is_html), (status, is_page), "{path}");
+            }
+        }
+    }
 }

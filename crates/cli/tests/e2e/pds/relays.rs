@@ -19,6 +19,7 @@ struct Relay {
     repo_response: Arc<Mutex<(u16, String)>>,
     /// The status of its `requestCrawl` response.
     crawls_with: Arc<Mutex<u16>>,
+    crawl_body: Arc<Mutex<&'static str>>,
     requests: Arc<Mutex<Vec<String>>>,
 }
 
@@ -31,6 +32,7 @@ impl Relay {
             canned_response: Arc::default(),
             repo_response: Arc::default(),
             crawls_with: Arc::new(Mutex::new(200)),
+            crawl_body: Arc::new(Mutex::new(r#"{"error":"MockError"}"#)),
             requests: Arc::default(),
         };
         relay.respond_with(404, r#"{"error":"HostNotFound"}"#);
@@ -72,7 +74,8 @@ impl Relay {
         }
         let text = String::from_utf8_lossy(&bytes).into_owned();
         let crawl = text.starts_with("POST");
-        let crawled = (*self.crawls_with.lock().expect("intact"), r#"{"error":"MockError"}"#.to_owned());
+        let crawled =
+            (*self.crawls_with.lock().expect("intact"), (*self.crawl_body.lock().expect("intact")).to_owned());
         let (request, (status, body)) = if crawl {
             (format!("crawl {}", text.split("\r\n\r\n").nth(1).unwrap_or_default()), crawled)
         } else if let Some((_, query)) = text.split_once("getRepoStatus?") {
@@ -451,4 +454,15 @@ fn restart_looks_up_only_the_accounts_after_a_resting_cursor() {
     wait_for("the checks of half a minute to begin", || relay.requests(4));
     let lookup = wait_for("a lookup", || relay.requests(1)?.into_iter().find(|request| request.starts_with("repo")));
     assert_eq!((lookup, super::newest(&server)), (format!("repo did={}", account.query()), 6));
+}
+
+/// Regression: a site that served a page at every path passed for a relay.
+#[test]
+fn announce_warns_of_a_web_page() {
+    let (folder, relay) = (folder(), Relay::start());
+    *relay.crawl_body.lock().expect("intact") = "<html>hello</html>";
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    let report = operate(&server, &["announce"]);
+    assert!(report["relays"][0]["message"].as_str().is_some_and(|why| why.contains("web page")), "{report}");
 }

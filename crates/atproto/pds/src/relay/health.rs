@@ -221,9 +221,7 @@ impl Health {
             _ => Entry { word: "read", number: self.confirmed },
         };
         let cursor = stored::change(state, cursor_name(url), entry);
-        let stage = self.introduction.unstored(state, url);
-        let probes = self.introduction.unstored_probes(state, url);
-        [self.unstored(state, url), cursor, stage, probes].into_iter().flatten().collect()
+        [self.unstored(state, url), cursor, self.introduction.unstored(state, url)].into_iter().flatten().collect()
     }
 
     /// The fault as of the last check.

@@ -11,28 +11,19 @@ use super::{BUSY_MS, DIAL_MS, Local, SETTLE_MS};
 use crate::account::{Account, AccountId, Position};
 use crate::identity::RESTORED;
 use crate::state::State;
-use crate::values::{SINGLE_USE, ServerValue};
+use crate::values::ServerValue;
 use std::cmp::Reverse;
 
 /// Set if the PDS began under a release that records its relays. Then no relay has read from an earlier release.
 const TRACKED: &str = "relays.tracked";
-/// The pause before each probe of a crawl request. Together they last as long as a relay may keep dialing.
-const PROBE_PAUSES_MS: [u64; 3] = [SETTLE_MS, 40_000 - SETTLE_MS, DIAL_MS - 40_000];
+/// The probes after a crawl request.
+const PROBE_DELAYS_MS: [u64; 3] = [SETTLE_MS, 40_000, DIAL_MS];
 
 /// The value to store in a PDS that has not issued any sequence number yet.
 #[must_use]
 pub fn start_tracking(state: &State) -> Option<ServerValue> {
     let is_due = state.sequence.ceiling() == 0 && state.values.get(TRACKED, state.newest).is_none();
     is_due.then(|| ServerValue { name: TRACKED.to_owned(), bytes: "true".into(), expires: None })
-}
-
-/// A restore deletes the value, because the probes may have been sent after the backup.
-fn probes_name(url: &str) -> String {
-    format!("{SINGLE_USE}relay-probes.{url}")
-}
-
-fn stored_probes(state: &State, url: &str) -> usize {
-    stored::read(state, &probes_name(url)).map_or(0, |entry| entry.number.min(PROBE_PAUSES_MS.len() as u64) as usize)
 }
 
 fn hosted(state: &State) -> impl Iterator<Item = &Account> {
@@ -94,9 +85,8 @@ pub struct Introduction {
     active_accounts: u64,
     /// The count of subscriptions without a cursor at the last tick.
     joins_seen: u64,
-    /// The unsent probes of the last crawl request. They are stored, so a restart neither drops nor adds any.
-    probes_left: usize,
-    probe_from: u64,
+    /// When the relay may have connected after a crawl request. Each time stays until a check from then on.
+    expected_at: Vec<u64>,
     needs_probe: bool,
     was_asked: bool,
     wants_check: bool,
@@ -116,15 +106,7 @@ impl Introduction {
         // It may have got its first cursor since the last check, and then reconnects with that.
         let wants_check = matches!(stage, Some(Stage::New | Stage::Ahead));
         let active_accounts = crate::boot::live(state).count() as u64;
-        let probes_left = stored_probes(state, url);
-        Self {
-            stage: stage.or(has_no_past.then_some(Stage::New)),
-            active_accounts,
-            probes_left,
-            was_asked: probes_left > 0,
-            wants_check,
-            ..Self::default()
-        }
+        Self { stage: stage.or(has_no_past.then_some(Stage::New)), active_accounts, wants_check, ..Self::default() }
     }
 
     /// Whether the relay may have read from an earlier release or a replaced server, and has reported nothing since.
@@ -140,12 +122,7 @@ impl Introduction {
     /// The relay has accepted a crawl request.
     pub(super) fn expect_connection(&mut self, now: u64) {
         self.was_asked = true;
-        self.schedule_probes(now, PROBE_PAUSES_MS.len());
-    }
-
-    fn schedule_probes(&mut self, now: u64, left: usize) {
-        self.probes_left = left;
-        self.probe_from = now + PROBE_PAUSES_MS.get(PROBE_PAUSES_MS.len() - left).unwrap_or(&0);
+        self.expected_at = PROBE_DELAYS_MS.map(|delay| now + delay).into();
     }
 
     /// The accounts that this relay's announcement must cover, if it begins now.
@@ -164,14 +141,6 @@ impl Introduction {
             Stage::Known { accounts } => Entry { word: "known", number: accounts },
         };
         stored::change(state, Stage::name(url), entry)
-    }
-
-    /// The count of unsent probes, if it must still be stored.
-    pub(super) fn unstored_probes(&self, state: &State, url: &str) -> Option<ServerValue> {
-        if self.probes_left == stored_probes(state, url) {
-            return None;
-        }
-        stored::change(state, probes_name(url), Entry { word: "left", number: self.probes_left as u64 })
     }
 
     /// Whether to call `getHostStatus` now. `joins` counts the subscriptions without a cursor, any of which may come
@@ -217,10 +186,10 @@ impl Introduction {
         let is_active = matches!(status, Some("active" | "throttled"));
         // indigo goes on reporting that it has given up, until it has read an event.
         let may_be_connected = is_active || matches!(status, Some("offline" | "idle"));
-        let is_expected = may_be_connected && self.probes_left > 0 && local.now >= self.probe_from;
+        let is_expected = may_be_connected && self.expected_at.first().is_some_and(|at| local.now >= *at);
         self.needs_probe = is_expected && cursor == Some(0);
         if is_expected {
-            self.schedule_probes(local.now, if self.needs_probe { self.probes_left - 1 } else { 0 });
+            self.expected_at.retain(|at| cursor == Some(0) && local.now < *at);
         }
         self.reach = match cursor {
             Some(cursor @ 1..) if cursor <= local.seq && (is_active || status.is_none()) => Reach::Certain,
@@ -359,18 +328,6 @@ mod tests {
         assert!(!introduction.begin(1));
         assert_eq!([59, 60].map(|second| introduction.tick(at(second), 1)), [false, true]);
         assert!(check(&mut introduction, 60, 4, 1));
-    }
-
-    #[test]
-    fn unsent_probes_match_the_golden_file() {
-        let (mut state, mut introduction) = (pds(false), Introduction::default());
-        assert_eq!(introduction.unstored_probes(&state, URL), None);
-        introduction.expect_connection(0);
-        let value = introduction.unstored_probes(&state, URL).expect("a value");
-        let line = format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
-        assert_eq!(line, include_str!("../../golden/relay-probes-1.txt"));
-        state.values.set(&value, state.newest);
-        assert_eq!(Introduction::load(&state, URL).probes_left, 3);
     }
 
     #[test]

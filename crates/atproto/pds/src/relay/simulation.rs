@@ -57,8 +57,6 @@ struct World {
     has_stranger: bool,
     /// There has been no event and no crawl request since startup.
     is_idle: bool,
-    /// The probes that the last accepted crawl request still allows for a relay without a cursor.
-    probes_allowed: u64,
     requests: u64,
     relay: Relay,
 }
@@ -98,10 +96,6 @@ impl World {
         self.relay.knows_host |= result == Crawl::Accepted;
         self.monitor.crawled(self.local(), result);
         self.health.crawl_requested(self.local().now, result);
-        if result == Crawl::Accepted {
-            self.probes_allowed = 3;
-        }
-        self.store();
     }
 
     /// Makes the calls of the server's thread for one relay, in its order.
@@ -152,11 +146,7 @@ impl World {
             }
         }
         if self.health.take_probe(local.now) {
-            if self.relay.reported == 0 && self.probes_allowed > 0 {
-                self.probes_allowed -= 1;
-            } else {
-                assert!(!self.is_idle, "seed {}: a probe after an idle startup", self.seed);
-            }
+            assert!(!self.is_idle, "seed {}: a probe after an idle startup", self.seed);
             self.health.probed(local.now, self.local().seq);
             self.send(0, false);
         }
@@ -398,30 +388,4 @@ fn startup_without_a_stored_cursor_finds_only_real_faults() {
             assert!(condition == Throttled || world.requests == requests, "{condition:?} is dialed again");
         }
     }
-}
-
-/// Regression: a restart forgot the crawl request, so a relay that connected afterwards never got a cursor.
-#[test]
-fn restart_continues_the_probes_of_a_crawl_request() {
-    for seconds in [0, 13, 100] {
-        let (mut world, mut random) = with_new_relay(seconds, Condition::CutOff);
-        world.request_crawl();
-        world.run(seconds, &mut random);
-        world.restart();
-        world.relay.condition = Condition::Up;
-        world.run(200, &mut random);
-        assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS), "{seconds} s");
-    }
-}
-
-#[test]
-fn restarts_and_strangers_add_no_probes() {
-    let (mut world, mut random) = with_new_relay(0, Condition::CutOff);
-    world.request_crawl();
-    for _ in 0..10 {
-        world.restart();
-        world.has_stranger = true;
-        world.run(20, &mut random);
-    }
-    assert_eq!(world.events.len(), 4);
 }

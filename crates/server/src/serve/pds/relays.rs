@@ -56,8 +56,6 @@ struct RelayState {
     unreachable: Option<String>,
     accepted_ms: Option<u64>,
     outcome: Option<CrawlOutcome>,
-    /// A crawl request has changed `health`, which only the relay's own thread stores.
-    has_new_request: bool,
 }
 
 struct Relay {
@@ -166,8 +164,7 @@ impl Relays {
         if rehearsal::check().is_ok() {
             state.health.tick(local, newest);
         }
-        let has_new_request = std::mem::take(&mut state.has_new_request);
-        let has_changed = has_new_request || state.health.fault() != fault;
+        let has_new_fault = state.health.fault() != fault;
         let is_scheduled = state.monitor.tick(local);
         let is_health_due = state.health.is_check_due(local.now);
         let is_introduction_due = state.health.introduction().tick(local, joins);
@@ -183,7 +180,7 @@ impl Relays {
             let response = self.host_status(relay);
             let afterwards = self.local(local.subscribed);
             relay.lock_state().health.introduction().checked(afterwards, response.check());
-        } else if !has_changed {
+        } else if !has_new_fault {
             return;
         }
         let pending = relay.lock_state().health.introduction().clone();
@@ -396,7 +393,6 @@ impl Relays {
         let local = Local { now: self.clock.monotonic(), ..local };
         state.monitor.crawled(local, result);
         state.health.crawl_requested(local.now, if is_page { Crawl::Rejected } else { result });
-        state.has_new_request = true;
         state.outcome = Some(crawl_outcome.clone());
         if result != Crawl::Failed {
             state.unreachable = None;

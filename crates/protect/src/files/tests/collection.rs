@@ -8,7 +8,6 @@ use crate::files::local::install::Install;
 use crate::files::store::collection::{Collection, Folded};
 use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::writer::{Lease, Writer};
-use highwater_base::Lock as _;
 use highwater_base::planted::{Bug, plant};
 use highwater_bucket::Standalone;
 use highwater_client::backend::Transport;

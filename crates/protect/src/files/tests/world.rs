@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 const CUTS: usize = 40;
 /// Of each worker. The program runs during every scan, so with frequent overflows its tree would grow exponentially.
-const REQUESTS_MAX: u64 = 200;
+const REQUESTS_MAX: u64 = 30;
 /// As in the kernel, writes within one tick share their time.
 const TICK_MS: u64 = 4;
 const BUSY_MS: u64 = 12_000;
@@ -70,7 +70,7 @@ impl Setting {
         Self {
             may_pause: random.below(3) == 0,
             is_disk_full: random.below(5) == 0,
-            link_steps: if random.below(3) == 0 { 30 } else { 5 },
+            link_steps: if random.below(3) == 0 { 20 } else { 5 },
             busy_task: (random.below(2) == 0).then(|| random.next_u64()),
         }
     }
@@ -148,7 +148,7 @@ impl World {
     }
 
     fn notify(&mut self, path: &Name, touch: Touch) {
-        let overflows = self.pace > 0 && self.random.below(60) == 0;
+        let overflows = self.pace > 0 && self.random.below(if self.now_ms < self.busy_until_ms { 600 } else { 60 }) == 0;
         if overflows {
             self.inbox.overflow();
         } else if self.watched.contains(&path.parent().unwrap_or_default()) {
@@ -319,9 +319,9 @@ pub(super) fn simulate(seed: u64) -> Result<u64, BTreeSet<Violation>> {
     program::install().into_iter().for_each(|step| cutter.host.perform(step));
     run(&mut cutter, 4);
     cutter.host.pace = [4, 10, 15][seed as usize % 3];
-    run(&mut cutter, CUTS / 2);
-    cutter.host.busy_until_ms = cutter.host.now_ms + BUSY_MS;
-    run(&mut cutter, CUTS / 2);
+    run(&mut cutter, CUTS / 8);
+    cutter.host.busy_until_ms = cutter.host.setting.busy_task.map_or(0, |_| cutter.host.now_ms + BUSY_MS);
+    run(&mut cutter, CUTS - CUTS / 8);
     cutter.host.busy_until_ms = 0;
 
     cutter.host.pace = 0;

@@ -174,7 +174,13 @@ impl Handle {
     ) -> Result<(oneshot::Receiver<Answer>, Unavailable), Unavailable> {
         let unanswered = request.unanswered();
         let (sender, receiver) = oneshot::channel();
-        self.send(Input::Request { token: Reply::Task(sender, admission), request })?;
+        let token = match &request {
+            request::Request::Queue { spool, queue, request: highwater_queue::Request::Receive(_) } => {
+                Reply::Receiver(sender, *spool, queue.as_str().into())
+            }
+            _ => Reply::Task(sender, admission),
+        };
+        self.send(Input::Request { token, request })?;
         Ok((receiver, unanswered))
     }
 

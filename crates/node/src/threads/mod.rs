@@ -25,7 +25,7 @@ pub(crate) use batching::post_batched;
 pub(crate) use checkpointer::{Work, checkpointer};
 pub(crate) use loader::{loaders, pool};
 pub(crate) use offloader::Offloader;
-pub(crate) use reply::{Reply, Respond};
+pub(crate) use reply::{Reply, Respond, releases};
 pub(crate) use scrubber::{ScrubOptions, Scrubber, scrub_now};
 pub(crate) use shard::Shard;
 pub(crate) use snapshot_commits::Commits;

@@ -262,7 +262,9 @@ impl Shard {
             }
             let forwarded = due.answers.iter().any(|(reply, _)| matches!(reply, Reply::Peer(..)));
             for (reply, answer) in due.answers {
-                reply.send(answer);
+                if let Some(release) = reply.send(answer) {
+                    self.inbox().push(ShardMessage::Input(release));
+                }
             }
             if forwarded {
                 self.flush(Channel::Calls);

@@ -15,6 +15,7 @@ mod hot;
 mod loading;
 mod random;
 mod reads;
+mod receives;
 mod reports;
 mod scrub;
 mod snapshots;

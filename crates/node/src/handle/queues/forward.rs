@@ -4,10 +4,10 @@ use crate::api::Unavailable;
 use crate::api::queue::QueueAnswer;
 use crate::handle::{Handle, forward};
 use crate::network::{CallError, CallId, Network};
+use crate::threads::releases;
 use highwater_cluster::version::{V4, V7, V8, V9};
-use highwater_queue::api::Settle;
 use highwater_queue::format::{Version1, Version4, Version5, Version7};
-use highwater_queue::{Error, Request, Response};
+use highwater_queue::{Error, Request};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +16,6 @@ use std::time::Duration;
 const LATE_RESPONSE_WAIT: Duration = Duration::from_secs(5);
 
 type Forwarded = Result<Result<QueueAnswer, Unavailable>, CallError>;
-
-/// The operations that release the leases of a response.
-pub(super) fn releases(answer: &QueueAnswer) -> Vec<(String, Settle)> {
-    let Ok(Response::Messages(messages, _)) = &answer.result else { return Vec::new() };
-    messages.iter().filter_map(|message| Some((message.lease.clone()?.0, Settle::Release))).collect()
-}
 
 /// Sends a request in the newest format that the other node knows.
 async fn send(network: Arc<Network>, call: CallId, spool: u32, queue: String, request: Request) -> Forwarded {

@@ -1,7 +1,6 @@
 //! Sends a queue request to the primary of its spool (the replicated log that stores the queue). The primary reads the
 //! response's message bodies from disk.
 
-use super::forward::releases;
 use crate::api::StorageFault;
 use crate::api::Unavailable;
 use crate::api::queue::{QueueAnswer, QueueLocated};
@@ -11,6 +10,7 @@ use crate::handle::read::{FETCH_INLINE_BYTES_MAX, RELOCATIONS_MAX};
 use crate::read_budget::ClientId;
 use crate::shard::Answer;
 use crate::shard::request::{Call as _, Queue};
+use crate::threads::releases;
 use highwater_cluster::PartitionId;
 use highwater_queue::api::{Receive, Settle};
 use highwater_queue::{Request, Response};
@@ -38,7 +38,7 @@ fn remaining(request: &Request, began: Instant) -> Cow<'_, Request> {
     }))
 }
 
-/// Releases the leases of a response that does not reach its caller.
+/// Releases the leases of a response that does not reach its caller. The shard releases those of a later response.
 struct Undelivered<'a> {
     handle: &'a Handle,
     spool: u32,

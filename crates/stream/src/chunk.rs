@@ -68,6 +68,41 @@ pub(crate) struct Chunk {
     pub needed: Option<(u64, u64)>,
 }
 
+impl Chunk {
+    fn is_needed(&self, live_generations: &BTreeSet<u64>, keep_unlisted: bool) -> bool {
+        match self.needed {
+            Some((first, last)) => live_generations.range(first..).next().is_some_and(|generation| *generation <= last),
+            None => keep_unlisted,
+        }
+    }
+}
+
+/// Distinct chunk IDs in order, so that one pass compares them with a stream's chunks.
+#[derive(Default)]
+pub(crate) struct ChunkSet(Vec<u128>);
+
+impl ChunkSet {
+    pub fn new(ids: &[ChunkId]) -> Self {
+        // Big-endian integers have the order of the bytes, and compare faster.
+        let mut ids = Vec::from_iter(ids.iter().copied().map(u128::from_be_bytes));
+        ids.sort_unstable();
+        ids.dedup();
+        Self(ids)
+    }
+
+    /// A membership test that must be called with ascending IDs.
+    fn ascending_search(&self) -> impl FnMut(&ChunkId) -> bool {
+        let mut position = 0;
+        move |id| {
+            let id = u128::from_be_bytes(*id);
+            while self.0.get(position).is_some_and(|member| *member < id) {
+                position += 1;
+            }
+            self.0.get(position) == Some(&id)
+        }
+    }
+}
+
 /// A stream's chunks, and which snapshots and forks still need each.
 ///
 /// A range of generations for each chunk and one generation for each fork take the place of a list of chunks for each
@@ -107,10 +142,11 @@ impl Chunks {
     }
 
     /// Begins the generation of a snapshot that needs these chunks. Returns the objects of the chunks that this frees.
-    pub fn advance(&mut self, needed: &[ChunkId]) -> Vec<u64> {
+    pub fn advance(&mut self, needed: &ChunkSet) -> Vec<u64> {
         self.generation = self.generation.saturating_add(1);
-        for id in needed {
-            if let Some(chunk) = self.stored.get_mut(id) {
+        let mut is_listed = needed.ascending_search();
+        for (id, chunk) in &mut self.stored {
+            if is_listed(id) {
                 let first = chunk.needed.map_or(self.generation, |(first, _)| first);
                 chunk.needed = Some((first, self.generation));
             }
@@ -123,14 +159,43 @@ impl Chunks {
         self.collect(false)
     }
 
+    /// Whether all of these chunks are stored.
+    pub fn contains_all(&self, ids: &ChunkSet) -> bool {
+        let mut contains = ids.ascending_search();
+        self.stored.keys().filter(|id| contains(id)).count() == ids.0.len()
+    }
+
+    /// The objects that [`Self::release`] would free.
+    pub fn freed_by_release(&self, fork: &ForkId) -> Vec<u64> {
+        let others = self.holds.iter().filter(|(holder, _)| *holder != fork).map(|(_, generation)| *generation);
+        let live = others.chain([self.generation]).collect();
+        self.objects_except(|_, chunk| chunk.is_needed(&live, true))
+    }
+
+    /// The objects that [`Self::advance`] would free.
+    pub fn freed_by_advance(&self, needed: &ChunkSet) -> Vec<u64> {
+        let live = self.live_generations(self.generation.saturating_add(1));
+        let mut is_listed = needed.ascending_search();
+        self.objects_except(|id, chunk| is_listed(id) || chunk.is_needed(&live, false))
+    }
+
+    /// The objects that [`Self::discard_unlisted`] would free.
+    pub fn freed_by_discard(&self) -> Vec<u64> {
+        let live = self.live_generations(self.generation);
+        self.objects_except(|_, chunk| chunk.is_needed(&live, false))
+    }
+
+    fn live_generations(&self, current: u64) -> BTreeSet<u64> {
+        self.holds.values().copied().chain([current]).collect()
+    }
+
+    fn objects_except(&self, mut is_kept: impl FnMut(&ChunkId, &Chunk) -> bool) -> Vec<u64> {
+        self.stored.iter().filter(|(id, chunk)| !is_kept(id, chunk)).map(|(_, chunk)| chunk.object).collect()
+    }
+
     fn collect(&mut self, keep_unlisted: bool) -> Vec<u64> {
-        let live: BTreeSet<u64> = self.holds.values().copied().chain([self.generation]).collect();
-        let is_needed = |chunk: &Chunk| match chunk.needed {
-            Some((first, last)) => live.range(first..).next().is_some_and(|generation| *generation <= last),
-            None => keep_unlisted,
-        };
-        let freed = self.stored.values().filter(|chunk| !is_needed(chunk)).map(|chunk| chunk.object).collect();
-        self.stored.retain(|_, chunk| is_needed(chunk));
-        freed
+        let live = self.live_generations(self.generation);
+        let freed = self.stored.extract_if(.., |_, chunk| !chunk.is_needed(&live, keep_unlisted));
+        freed.map(|(_, chunk)| chunk.object).collect()
     }
 }

@@ -23,6 +23,7 @@ mod fork;
 mod invariants;
 mod load;
 mod lookup;
+mod pinned;
 mod read;
 mod residence;
 mod retention;
@@ -69,6 +70,8 @@ pub struct Machine {
     changed: BTreeSet<u64>,
     memory_usage: MemoryUsage,
     hands: eviction::ClockHands,
+    /// The streams in memory that are exempt from its budget, and the ticks since each was used; not part of the state.
+    pinned: BTreeMap<u64, u32>,
     /// Fork cleanup that the last expiry sweep found due; not part of the state.
     cleanups: Vec<Cleanup>,
     /// See [`Self::set_hole_support`].

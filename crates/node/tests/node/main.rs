@@ -1,6 +1,7 @@
 //! The node on simulated and real disks. Tests that count allocations are separate binaries.
 
 mod backup;
+mod chunks;
 mod cluster;
 mod cold;
 mod control;

@@ -3,7 +3,7 @@
 //! A *manifest* is a snapshot that refers to chunks. A *hold* is a stream's promise to keep data for one of its forks.
 
 use super::{Machine, Transition};
-use crate::chunk::{CHUNKS_MAX, Change, Chunk, ChunkId, Chunks, MANIFEST_CONTENT_TYPE, Publish};
+use crate::chunk::{CHUNKS_MAX, Change, Chunk, ChunkId, ChunkSet, Chunks, MANIFEST_CONTENT_TYPE, Publish};
 use crate::effect::Effect;
 use crate::fork::{ForkId, Layer};
 use crate::outcome::{Outcome, SnapshotHead, SnapshotPart, StagedLimit, StreamRejection};
@@ -108,8 +108,8 @@ impl Machine {
         if head.offset > stream.next {
             return Err(StreamRejection::SnapshotBeyondEnd { next: stream.next, incarnation });
         }
-        let is_stored = |id| stream.chunks().is_some_and(|chunks| chunks.stored.contains_key(id));
-        if !publish.chunks.iter().all(is_stored) {
+        let listed = ChunkSet::new(&publish.chunks);
+        if !stream.chunks().map_or(publish.chunks.is_empty(), |chunks| chunks.contains_all(&listed)) {
             return Err(StreamRejection::UnknownPart { incarnation });
         }
         let former = stream.snapshot().into_iter().flat_map(|former| former.parts.iter());
@@ -118,7 +118,7 @@ impl Machine {
         self.register_part(part.object, object);
         let updates = self.update(object, at, |stream| set_manifest(stream, head, part));
         let removals = self.remove_parts(former);
-        let collected = self.collect_chunks(object, at, |chunks| chunks.advance(&publish.chunks));
+        let collected = self.collect_chunks(object, at, |chunks| chunks.advance(&listed));
         let mut effects = vec![Effect::Part { object: part.object, length }];
         effects.extend(updates);
         effects.extend(removals);

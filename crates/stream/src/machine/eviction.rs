@@ -31,11 +31,12 @@ pub struct Swept {
 }
 
 impl Machine {
-    /// Evicts records until at most `bytes_max` remain, or `visits_max` have been examined. `try_evict` reports whether
-    /// the store has a record's current version.
+    /// Evicts records until at most `bytes_max` remain besides [`Self::pinned_bytes`], or `visits_max` have been
+    /// examined. `try_evict` reports whether the store has a record's current version.
     pub fn evict(&mut self, bytes_max: u64, visits_max: u64, try_evict: &mut dyn FnMut(u64) -> bool) -> Swept {
         let mut swept = Swept::default();
-        while self.resident().bytes > bytes_max && swept.looked_at < visits_max {
+        let pinned_bytes = self.pinned_bytes();
+        while self.resident().bytes - pinned_bytes > bytes_max && swept.looked_at < visits_max {
             swept.looked_at += 1;
             self.hands.visits += 1;
             let streams = self.streams.len();
@@ -74,6 +75,9 @@ impl Machine {
         self.hands.blocked += 1;
         let Some(key) = self.object_from(self.hands.object).or_else(|| self.object_from(0)) else { return false };
         self.hands.object = key + 1;
+        if self.pinned.contains_key(&key) {
+            return false;
+        }
         let used = self.streams.get(&key).is_some_and(|stream| stream.cache_usage.take_used());
         if self.changed.contains(&key) || !(used || try_evict(key)) {
             return false;

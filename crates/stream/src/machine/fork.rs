@@ -6,7 +6,7 @@
 use super::chunk::set_manifest;
 use super::{Machine, Transition};
 use crate::append::check_incarnation;
-use crate::chunk::Chunks;
+use crate::chunk::{ChunkSet, Chunks};
 use crate::effect::Effect;
 use crate::fork::{Cleanup, DEPTH_MAX, FORKS_MAX, ForkId, Grant, Layer, Origin, Phase, Progress, Request, Step};
 use crate::outcome::{ForkError, Outcome, SnapshotHead, SnapshotPart, StreamRejection};
@@ -279,7 +279,7 @@ impl Machine {
             *stream.extras_mut() = Extras { lineage, chunks, ..Extras::default() };
             stream.lineage_mut().phase = phase;
         });
-        effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&[])));
+        effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&ChunkSet::default())));
         effects.extend(parts.into_iter().map(|object| Effect::PartRemoved { object }).chain([Effect::Hidden]));
         effects
     }

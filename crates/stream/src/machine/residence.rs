@@ -3,8 +3,8 @@
 //! Streams, snapshot parts and names (the index from paths to streams) are loaded and evicted individually. This never
 //! affects a result: a command is applied only when its records are loaded, and only checkpointed records are evicted.
 
-use super::{Machine, next_incarnation};
-use crate::chunk::Change;
+use super::{Machine, next_incarnation, pinned};
+use crate::chunk::{Change, ChunkSet, Chunks};
 use crate::command::{Command, Create, Operation, PublishSnapshot, SnapshotSource};
 use crate::fork::{Phase, Step};
 use crate::record::{self, Record};
@@ -154,13 +154,21 @@ impl Machine {
     fn freeable_parts(&self, command: &Command, stream: Option<&Stream>, expired: bool) -> Vec<u64> {
         let all =
             |stream: Option<&Stream>| stream.into_iter().flat_map(Stream::parts).map(|part| part.object).collect();
+        // A stream may have very many chunks, of which most commands free few.
+        let unshared_and = |freed: &dyn Fn(&Chunks) -> Vec<u64>| {
+            let mut parts = stream.and_then(Stream::chunks).map(freed).unwrap_or_default();
+            parts.extend(stream.into_iter().flat_map(Stream::unshared_parts).map(|part| part.object));
+            parts
+        };
         match command.operation.inner() {
-            Operation::Delete { .. }
-            | Operation::Expire { .. }
-            | Operation::DiscardParts { .. }
-            | Operation::PublishSnapshot(_) => all(stream),
-            Operation::Create(_) if expired => all(stream),
+            Operation::Delete { .. } | Operation::PublishSnapshot(_) => all(stream),
+            Operation::Create(_) | Operation::Expire { .. } if expired => all(stream),
+            Operation::Expire { .. } => unshared_and(&|_| Vec::new()),
+            Operation::DiscardParts { .. } => unshared_and(&Chunks::freed_by_discard),
             Operation::Fork { step, .. } => match **step {
+                Step::Release(ref fork) if stream.is_some_and(|stream| stream.phase() == Phase::Live) => {
+                    unshared_and(&|chunks| chunks.freed_by_release(fork))
+                }
                 Step::Release(_) => all(stream),
                 Step::Resolve(object, _) => {
                     all(self.streams.get(&object).map(Box::as_ref).filter(|fork| fork.phase() == Phase::Pending))
@@ -172,7 +180,9 @@ impl Machine {
                     let former = stream.and_then(|stream| stream.chunks()?.stored.get(id));
                     Vec::from_iter(former.map(|chunk| chunk.object))
                 }
-                Change::Publish(_) => all(stream),
+                Change::Publish(publish) => {
+                    unshared_and(&|chunks| chunks.freed_by_advance(&ChunkSet::new(&publish.chunks)))
+                }
             },
             _ => Vec::new(),
         }
@@ -217,12 +227,17 @@ impl Machine {
         stream.cache_usage.note_use();
         stream.cache_usage.set_bytes(stream.memory_bytes());
         self.memory_usage.stream_bytes += u64::from(stream.cache_usage.bytes());
+        let is_large = pinned::is_large(&stream);
         self.streams.insert(object, stream);
+        if is_large {
+            self.pin(object);
+        }
     }
 
     /// Takes a stream out of memory, and leaves its content type to the caller.
     pub(super) fn remove_from_memory(&mut self, object: u64) -> Option<Box<Stream>> {
         let stream = self.streams.remove(&object)?;
+        self.pinned.remove(&object);
         self.memory_usage.stream_bytes -= u64::from(stream.cache_usage.bytes());
         Some(stream)
     }
@@ -232,6 +247,9 @@ impl Machine {
         self.changed.insert(object);
         if let Some(stream) = self.streams.get(&object) {
             self.memory_usage.update(stream);
+            if pinned::is_large(stream) {
+                self.pin(object);
+            }
         }
     }
 }

@@ -4,7 +4,7 @@
 //! bytes below an offset, which must not be past the latest snapshot.
 
 use super::{Machine, Transition};
-use crate::chunk::Chunks;
+use crate::chunk::{ChunkSet, Chunks};
 use crate::command::{PublishSnapshot, SnapshotSource};
 use crate::effect::Effect;
 use crate::outcome::{Outcome, SnapshotHead, SnapshotPart, SnapshotScope, StagedLimit, StreamRejection};
@@ -189,7 +189,7 @@ impl Machine {
             self.unregister_part(*object);
             effects.push(Effect::PartRemoved { object: *object });
         }
-        effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&[])));
+        effects.extend(self.collect_chunks(object, at, |chunks| chunks.advance(&ChunkSet::default())));
         effects.push(Effect::Published { object, offset: head.offset });
         Ok((Outcome::Published { snapshot: head, incarnation }, effects))
     }

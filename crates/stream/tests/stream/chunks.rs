@@ -21,6 +21,20 @@ struct Group {
     log: Vec<Command>,
 }
 
+/// Evicts every part first, and checks that the command loads those that it frees.
+fn apply_without_parts(mut machine: Machine, command: &Command) -> Applied {
+    let records = machine.take_changed().into_iter().filter_map(|(key, record)| Some((key, record?)));
+    // The third byte of a record is its kind.
+    let mut parts = std::collections::BTreeMap::from_iter(records.filter(|(_, record)| record[2] == 2));
+    machine.evict(0, 1_000, &mut |key| parts.contains_key(&key));
+    while let Some(key) = machine.missing(command, &|key| parts.contains_key(&key)).pop() {
+        machine.admit(key, parts.remove(&key).expect("stored")).expect("valid");
+    }
+    let applied = machine.apply(command);
+    assert!(parts.into_keys().all(|object| !applied.effects.contains(&Effect::PartRemoved { object })), "{command:?}");
+    applied
+}
+
 impl Group {
     fn with_root() -> Self {
         let mut group = Self::default();
@@ -31,7 +45,11 @@ impl Group {
 
     fn apply(&mut self, path: &str, operation: impl Into<Operation>) -> Result<Outcome, StreamRejection> {
         self.log.push(Command { at: NOW, path: path.to_owned(), operation: operation.into() });
-        self.machine.apply(&self.log[self.log.len() - 1]).result
+        let command = &self.log[self.log.len() - 1];
+        let without_parts = apply_without_parts(self.machine.clone(), command);
+        let applied = self.machine.apply(command);
+        assert_eq!(without_parts, applied);
+        applied.result
     }
 
     fn change(&mut self, path: &str, change: Change, body: &[u8]) -> Result<Outcome, StreamRejection> {

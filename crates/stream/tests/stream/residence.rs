@@ -74,7 +74,14 @@ impl EvictingMachine {
 
     fn apply(&mut self, command: &Command) -> Applied {
         self.ready(|machine, stored| machine.missing(command, stored));
-        self.machine.apply(command)
+        let evicted = self.stored.keys().copied().filter(|key| self.machine.misses_object(*key, &|_| true));
+        let evicted = Vec::from_iter(evicted);
+        let applied = self.machine.apply(command);
+        for object in evicted {
+            // The store can free only what is in memory.
+            assert!(!applied.effects.contains(&Effect::PartRemoved { object }), "{command:?} did not load {object}");
+        }
+        applied
     }
 
     fn due(&mut self, at: Millis) -> Vec<Due> {

@@ -8,7 +8,7 @@
 
 use super::Streams;
 use super::cache_state::Parked;
-use super::machine::{admit, evict, is_stored, lookup, resident_bytes};
+use super::machine::{admit, budgeted_bytes, evict, is_stored, lookup, resident_bytes};
 use crate::runtime::error::PartitionError;
 use crate::runtime::input::{Now, Output};
 use highwater_store::{Found, LookupError};
@@ -55,9 +55,10 @@ impl<T> Streams<T> {
 
     /// Starts a lookup of the queued keys, unless one is in flight.
     pub fn begin_load(&mut self, now: Now, out: &mut Vec<Output<T>>) {
-        if self.cache.loading || self.cache.wanted.is_empty() || now.monotonic < self.cache.not_before {
+        if !self.cache.can_begin_load(now.monotonic) {
             return;
         }
+        self.cache.wanted.extend(self.cache.awaited.iter().take(KEYS_MAX));
         let mut keys = Vec::new();
         while keys.len() < KEYS_MAX
             && let Some(key) = self.cache.wanted.pop_first()
@@ -87,10 +88,9 @@ impl<T> Streams<T> {
                 self.cache.failures = 0;
                 for found in &found {
                     self.cache.wanted.remove(&found.key());
+                    self.cache.awaited.remove(&found.key());
                 }
-                if !self.partition.committed.is_empty() {
-                    self.cache.held.extend(found.iter().map(Found::key));
-                }
+                self.cache.has_loaded_for_entry = !self.partition.committed.is_empty();
                 admit(&mut self.state.machine, &mut self.partition.store, found)?;
                 Ok(())
             }
@@ -120,12 +120,25 @@ impl<T> Streams<T> {
         }
     }
 
+    /// Whether an entry needs more than one lookup. Eviction waits for it, or it would have to load records again.
+    fn is_loading_entry(&self) -> bool {
+        self.cache.has_loaded_for_entry && !self.partition.committed.is_empty()
+    }
+
+    /// Evicts the unused streams that are pinned outside the budget. Called every tick.
+    pub fn evict_idle(&mut self) {
+        if self.resident_bytes() > self.cache.bytes_max && !self.is_loading_entry() {
+            self.cache.stats.evictions += self.state.machine.evict_idle(&mut |key| self.partition.store.evict(key));
+        }
+    }
+
     /// Evicts streams while the cache is over its budget.
     pub fn evict(&mut self) {
-        if self.cache.stuck || self.resident_bytes() <= self.cache.bytes_max {
+        let fits = budgeted_bytes(&self.state.machine, &self.partition.store) <= self.cache.bytes_max;
+        if fits || self.cache.stuck || self.is_loading_entry() {
             return;
         }
-        let swept = evict(&mut self.state.machine, &mut self.partition.store, self.cache.bytes_max, &self.cache.held);
+        let swept = evict(&mut self.state.machine, &mut self.partition.store, self.cache.bytes_max);
         self.cache.stats.evictions += swept.streams;
         self.cache.evicting |= swept.streams > 0;
         self.cache.scanned_since_eviction =
@@ -148,7 +161,10 @@ impl<T> Streams<T> {
         let bytes_max = self.cache.bytes_max;
         let changed = machine.changed_records();
         let mostly_dirty = self.cache.evicting && changed > machine.resident().streams / 4 * 3;
-        (self.cache.stuck || mostly_dirty) && changed * CHANGED_BYTES > bytes_max / 8
+        // A checkpoint rewrites a changed stream's whole list of chunks, so it must free memory in proportion.
+        let pinned_bytes = machine.pinned_bytes();
+        let is_short = self.cache.stuck || mostly_dirty || (pinned_bytes > 0 && changed * CHANGED_BYTES > bytes_max);
+        is_short && changed * CHANGED_BYTES > bytes_max.max(pinned_bytes) / 8
     }
 
     /// Approximate memory used by streams and their block locations.

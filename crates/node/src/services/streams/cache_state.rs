@@ -49,8 +49,10 @@ pub(super) struct StreamCache<T> {
     /// The memory budget for streams and their block locations, excluding dirty records.
     pub(super) bytes_max: u64,
 
-    /// Keys loaded while an entry waits. They stay pinned until it is applied, because it may need a further lookup.
-    pub(super) held: BTreeSet<u64>,
+    /// A lookup has finished since the last entry was applied, while the next one waited.
+    pub(super) has_loaded_for_entry: bool,
+    /// The keys that the next entry still waits for.
+    pub(super) awaited: BTreeSet<u64>,
     pub(super) wanted: BTreeSet<u64>,
     pub(super) loading: bool,
     pub(super) parked: Vec<Parked<T>>,
@@ -76,7 +78,8 @@ impl<T> StreamCache<T> {
         Self {
             bytes_max,
 
-            held: BTreeSet::new(),
+            has_loaded_for_entry: false,
+            awaited: BTreeSet::new(),
             wanted: BTreeSet::new(),
             loading: false,
             parked: Vec::new(),
@@ -97,16 +100,14 @@ impl<T> StreamCache<T> {
         self.wanted.extend(keys);
     }
 
-    /// Unpins the keys that were held for the entry just applied.
-    pub fn note_applied(&mut self) {
-        if !self.held.is_empty() {
-            self.held.clear();
-        }
+    pub fn can_begin_load(&self, monotonic: u64) -> bool {
+        let has_keys = !self.wanted.is_empty() || !self.awaited.is_empty();
+        has_keys && !self.loading && monotonic >= self.not_before
     }
 
     /// Whether a request can resume or a lookup can start.
     pub fn is_due(&self, monotonic: u64) -> bool {
-        !self.resumed.is_empty() || (!self.loading && !self.wanted.is_empty() && monotonic >= self.not_before)
+        !self.resumed.is_empty() || self.can_begin_load(monotonic)
     }
 
     pub fn park(&mut self, parked: Parked<T>) {

@@ -11,7 +11,6 @@ use highwater_consensus::Entry;
 use highwater_store::{Found, Keep, LogError, LogSource, Opening, Residence, Store, Visited};
 use highwater_stream::{Command, Effect, Loading, Machine, Operation};
 use highwater_wal::Location;
-use std::collections::BTreeSet;
 
 /// Records that eviction examines per turn, which takes a few hundred microseconds.
 const EVICTION_SCAN_MAX: u64 = 1_024;
@@ -56,8 +55,8 @@ impl StateMachine for StreamState {
         }
         let applied = machine.apply(&command);
         apply_effects(&command, &applied, location, store);
-        if resident_bytes(machine, store) > self.hot_bytes_max {
-            evict(machine, store, self.hot_bytes_max, &BTreeSet::new());
+        if budgeted_bytes(machine, store) > self.hot_bytes_max {
+            evict(machine, store, self.hot_bytes_max);
         }
         Ok(())
     }
@@ -117,26 +116,25 @@ pub(super) fn admit(streams: &mut Machine, store: &mut Store, found: Vec<Found>)
     Ok(())
 }
 
-/// Evicts streams until they and their block locations fit into `bytes_max`. Examines at most [`EVICTION_SCAN_MAX`] records,
-/// and skips the keys in `held`.
-pub(super) fn evict(
-    streams: &mut Machine,
-    store: &mut Store,
-    bytes_max: u64,
-    held: &BTreeSet<u64>,
-) -> highwater_stream::Swept {
-    let machine_bytes = streams.resident().bytes;
+/// Evicts streams until they and their block locations fit into `bytes_max`. Examines at most [`EVICTION_SCAN_MAX`] records.
+pub(super) fn evict(streams: &mut Machine, store: &mut Store, bytes_max: u64) -> highwater_stream::Swept {
+    let machine_bytes = streams.resident().bytes - streams.pinned_bytes();
     let (_, store_bytes) = store.resident();
     // Shrink both proportionally. Leave an eighth free, so that not every load causes an eviction.
     let target_bytes = u128::from(bytes_max - bytes_max / 8);
     let machine_target = target_bytes * u128::from(machine_bytes) / u128::from(machine_bytes + store_bytes).max(1);
     let machine_target = u64::try_from(machine_target).unwrap_or(u64::MAX);
-    streams.evict(machine_target, EVICTION_SCAN_MAX, &mut |key| !held.contains(&key) && store.evict(key))
+    streams.evict(machine_target, EVICTION_SCAN_MAX, &mut |key| store.evict(key))
 }
 
 /// Approximate memory used by streams and their block locations.
 pub(super) fn resident_bytes(streams: &Machine, store: &Store) -> u64 {
     streams.resident().bytes + store.resident().1
+}
+
+/// The part of [`resident_bytes`] that counts against the budget.
+pub(super) fn budgeted_bytes(streams: &Machine, store: &Store) -> u64 {
+    resident_bytes(streams, store) - streams.pinned_bytes()
 }
 
 /// Applies a command's effects to the store.

@@ -149,14 +149,18 @@ impl<T: Token> Service<T> for Streams<T> {
     }
 
     fn apply(&mut self, entry: &Entry, location: Location, cx: &mut Context<'_, T>) -> Result<Applied, PartitionError> {
+        // Decoding and examining a large command again after each of its lookups would take quadratic time.
+        if !self.cache.awaited.is_empty() {
+            return Ok(Applied::Later);
+        }
         let command = machine::command(entry)?;
         let store = &mut self.partition.store;
         let missing = self.state.machine.missing(&command, &|key| machine::is_stored(store, key));
         if !missing.is_empty() {
-            self.cache.want(missing);
+            self.cache.awaited = missing.into_iter().collect();
             return Ok(Applied::Later);
         }
-        self.cache.note_applied();
+        self.cache.has_loaded_for_entry = false;
         self.clock = self.clock.max(command.at);
         self.state.machine.set_hole_support(cx.protocol >= highwater_cluster::version::V5);
         let applied = self.state.machine.apply(&command);
@@ -229,6 +233,7 @@ impl<T: Token> Service<T> for Streams<T> {
         if cx.may_free {
             self.sweep(cx);
         }
+        self.evict_idle();
         self.feed.tick();
         self.copies.tick(ticks, cx.now, cx.out);
         if ticks.is_multiple_of(ABANDONED_TICKS) {

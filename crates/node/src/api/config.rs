@@ -48,7 +48,7 @@ pub struct Config {
     /// Options for the groups' stores.
     pub store: highwater_store::Options,
     /// Memory budget for cached stream metadata and block locations, in all groups. Other streams are loaded from disk
-    /// on demand.
+    /// on demand. Each group also keeps up to four streams with very many chunks while they are in use.
     ///
     /// 250 bytes a stream: about a quarter of a million of them. Metric: `highwater_hot_bytes`.
     pub hot_metadata_bytes: u64,

@@ -10,6 +10,7 @@ mod application;
 mod bounds;
 mod calibrate;
 mod cell;
+mod chunks;
 mod cluster;
 mod cost;
 mod daemon;
@@ -90,6 +91,8 @@ enum Command {
     },
     /// Measure the cost of an append at 100,000 and at 1,000,000 streams
     Growth(TableOptions),
+    /// Measure how long a stream with very many chunks delays other streams
+    Chunks(TableOptions),
     /// Measure snapshots, restores and branches of a large database, beside Litestream if it is on PATH
     Large {
         #[command(flatten)]
@@ -197,6 +200,7 @@ fn main() -> Result<()> {
             json.map_or(Ok(()), |path| std::fs::write(path, rows).context("cannot write the results"))
         }
         Command::Growth(arguments) => table(&growth::TABLE, arguments),
+        Command::Chunks(arguments) => table(&chunks::TABLE, arguments),
         Command::Large { table: TableOptions { options, binary }, megabytes } => {
             let binary = highwater_binary(binary)?;
             let cell = Cell {

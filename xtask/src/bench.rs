@@ -6,7 +6,7 @@ use anyhow::{Result, bail};
 const USAGE: &str = "\
 usage: cargo xtask bench NAME
 
-  all|streams|growth|large|cluster|queues|backlogs|outbox|tenants|pds [--only ROW] [--seconds N], on dist builds
+  all|streams|growth|chunks|large|cluster|queues|backlogs|outbox|tenants|pds [--only ROW] [--seconds N], on dist builds
   report [--from DIRECTORY]: measure a release build, and rewrite the tables and chart of docs/performance.md
   install: the libraries that the job benchmarks of `queues` need
   databases [--from DIRECTORY]: the extension beside stock SQLite and Litestream
@@ -22,8 +22,8 @@ usage: cargo xtask bench NAME
   bindings [--from DIRECTORY]: what the Python and Node.js packages add to a commit and to synced()";
 
 /// The tables that `highwater-bench` measures.
-const TABLES: [&str; 10] =
-    ["all", "streams", "growth", "large", "cluster", "queues", "backlogs", "outbox", "tenants", "pds"];
+const TABLES: [&str; 11] =
+    ["all", "streams", "growth", "chunks", "large", "cluster", "queues", "backlogs", "outbox", "tenants", "pds"];
 
 pub fn run(arguments: &[&str]) -> Result<()> {
     match arguments {

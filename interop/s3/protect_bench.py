@@ -6,7 +6,7 @@ Litestream runs at its defaults. It exits with 1 if Highwater loses a confirmed 
 
 The row `waits` runs only if it is named. It measures starts, uploads, restores and the gate, on MEGABYTES (100) of text
 rows. The row `memory` measures only the peak memory of those steps, without Litestream. The row `files` measures
-`--files`, and `copies` compares it with `rclone` and `restic`.
+`--files`, `copies` compares its speed with `rclone` and `restic`, and `sources` its stored bytes with `restic`.
 """
 
 import json
@@ -222,9 +222,14 @@ def copies(link: Link, folder: Path) -> None:
     Files(HIGHWATER, link, folder / "copies").print_copies()
 
 
+def sources(link: Link, folder: Path) -> None:
+    Files(HIGHWATER, link, folder / "sources").print_sources()
+
+
 if __name__ == "__main__":
     rows = {"kill": kill, "idle": idle, "ungated": ungated, "restore": restore, "deploys": deploys}
+    optional = {"waits": waits, "memory": memory, "files": files, "copies": copies, "sources": sources}
     with tempfile.TemporaryDirectory() as temporary, ExitStack() as services:
         delayed = Link(Seaweed(Path(temporary), services))
         for row in sys.argv[2:] or rows:
-            (rows | {"waits": waits, "memory": memory, "files": files, "copies": copies})[row](delayed, Path(temporary))
+            (rows | optional)[row](delayed, Path(temporary))

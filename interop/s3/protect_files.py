@@ -6,6 +6,7 @@ import socket
 import statistics
 import subprocess
 import sys
+import sysconfig
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -151,14 +152,33 @@ class Files:
         shutil.rmtree(copy)
         return seconds
 
+    def new_restic(self, site: Site) -> list[str]:
+        """Creates a repository in the site's bucket, and returns the command that uses it."""
+        os.environ["RESTIC_PASSWORD"] = "benchmark"
+        restic = ["restic", "--no-cache", f"--repo=s3:{self.link.url}/{site.bucket}/restic"]
+        timed(*restic, "init")
+        return restic
+
+    def print_sources(self) -> None:
+        site = self.site("tree", 0, 0)
+        built = shutil.ignore_patterns("__pycache__", "*-packages", "lib-dynload", "config-*")
+        tree = shutil.copytree(sysconfig.get_path("stdlib"), site.path / "python", ignore=built)
+        size = sum(file.stat().st_size for file in tree.rglob("*") if file.is_file())
+        before = site.stored_bytes()
+        site.upload_all()
+        ours = site.stored_bytes() - before
+        timed(*self.new_restic(site), "backup", tree)
+        theirs = site.stored_bytes() - before - ours
+        print_header(f"Python's standard library, {size / 1e6:.1f} MB", "Highwater", "restic", "Ratio", "Target")
+        sizes = [f"{each / 1e6:.1f} MB" for each in (ours, theirs)]
+        print_row("Stored bytes of a source tree, against restic", *sizes, f"{ours / theirs:.2f}", 1.3)
+
     def print_copies(self) -> None:
         site = self.site("copied", COPIED_FILES, FILE_BYTES)
-        os.environ["RESTIC_PASSWORD"] = "benchmark"
         rclone = ["rclone", "copy", "--transfers=32", f"--config={os.devnull}", "--s3-provider=Other", "--s3-env-auth"]
         rclone += [f"--s3-endpoint={self.link.url}", "--s3-no-check-bucket"]
-        restic = ["restic", "--no-cache", f"--repo=s3:{self.link.url}/{site.bucket}/restic"]
+        restic = self.new_restic(site)
         remote, media = f":s3:{site.bucket}/rclone", site.path / "media"
-        timed(*restic, "init")
         uploads = site.upload_all(), timed(*rclone, media, remote), timed(*restic, "backup", media)
         restores = (
             self.restored(self.executable, "db", "restore", site.url),

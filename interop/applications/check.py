@@ -22,6 +22,7 @@ from typing import Any
 
 sys.path += [str(Path(__file__).resolve().parents[2] / folder) for folder in ("demo", "interop/s3")]
 
+import busy_stores
 from file_programs import FILE_PROGRAMS
 from machines import Link, Processes, reserve_port
 from programs import PROGRAMS, SETTLE_S, Program
@@ -29,6 +30,7 @@ from services import Seaweed, run, running, wait_for
 
 ALL_PROGRAMS = PROGRAMS | FILE_PROGRAMS
 STREAM = "/v1/stream/apps/app"
+WIPES = 3
 CLIENTS = 3
 # Keeps the clients from taking all the CPU time.
 CLIENT_PAUSE_S = 0.01
@@ -236,7 +238,7 @@ class Instance(Processes):
 def wipe(trial: Trial) -> None:
     """Every other machine loses its network first, so that it dies with commits that the server lacks."""
     server_port = trial.start_server()
-    for number in range(trial.options.wipes):
+    for number in range(trial.options.wipes or WIPES):
         link = Link(server_port)
         instance = Instance(trial, f"machine-{number}", link)
         instance.verify()
@@ -343,28 +345,38 @@ def passes(program: str, scenario: str, options: argparse.Namespace) -> bool:
     return True
 
 
-def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("built", type=Path, help="the directory of the highwater executable")
-    parser.add_argument("names", nargs="*", help=f"run only these of: {', '.join([*ALL_PROGRAMS, *SCENARIOS])}")
-    parser.add_argument("--wipes", type=int, default=3, help="machines that the scenario `wipe` destroys")
-    parser.add_argument("--writes", type=int, default=50, help="confirmed writes before each fault")
-    parser.add_argument("--without-gate", action="store_true", help="use the program's own port, which loses writes")
-    parser.add_argument("--without-files", action="store_true", help="omit --files, which breaks programs that need it")
-    parser.add_argument("--bucket", action="store_true", help="replicate to SeaweedFS instead of a server")
-    options = parser.parse_intermixed_args()
-    if unknown := set(options.names) - {*ALL_PROGRAMS, *SCENARIOS}:
-        parser.error(f"{', '.join(unknown)}: choose from {', '.join([*ALL_PROGRAMS, *SCENARIOS])}")
-    if min(options.wipes, options.writes) < 1:
-        parser.error("--wipes and --writes must be at least 1")
-    for name in [name for name in os.environ if name.startswith("HIGHWATER_")]:
-        del os.environ[name]
+def check_programs(options: argparse.Namespace) -> list[bool]:
     programs = [name for name in ALL_PROGRAMS if name in options.names] or list(ALL_PROGRAMS)
     scenarios = [name for name in SCENARIOS if name in options.names] or list(SCENARIOS)
     with tempfile.TemporaryDirectory() as folder, ExitStack() as services:
         options.store = Seaweed(Path(folder), services) if options.bucket else None
         scenarios = [name for name in scenarios if name != "cluster" or not options.bucket]
-        results = [passes(*pair, options) for pair in product(programs, scenarios) if applies(*pair)]
+        return [passes(*pair, options) for pair in product(programs, scenarios) if applies(*pair)]
+
+
+def main() -> int:
+    known = [*ALL_PROGRAMS, *SCENARIOS, *busy_stores.NAMES]
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("built", type=Path, help="the directory of the highwater executable")
+    parser.add_argument("names", nargs="*", help=f"run only these of: {', '.join(known)}")
+    parser.add_argument("--wipes", type=int, help=f"machines to destroy: {WIPES}, or {busy_stores.WIPES} for a store")
+    parser.add_argument("--writes", type=int, default=50, help="confirmed writes before each fault")
+    parser.add_argument("--without-gate", action="store_true", help="use the program's own port, which loses writes")
+    parser.add_argument("--without-files", action="store_true", help="omit --files, which breaks programs that need it")
+    parser.add_argument("--bucket", action="store_true", help="replicate to SeaweedFS instead of a server")
+    options = parser.parse_intermixed_args()
+    if unknown := set(options.names) - set(known):
+        parser.error(f"{', '.join(unknown)}: choose from {', '.join(known)}")
+    if options.writes < 1 or (options.wipes is not None and options.wipes < 1):
+        parser.error("--wipes and --writes must be at least 1")
+    for name in [name for name in os.environ if name.startswith("HIGHWATER_")]:
+        del os.environ[name]
+    names = set(options.names)
+    results = []
+    if not names or names.difference(busy_stores.NAMES):
+        results += check_programs(options)
+    if not names or names.intersection(busy_stores.NAMES):
+        results += busy_stores.check(options)
     print(f"{sum(results)} of {len(results)} passed")
     return 0 if results and all(results) else 1
 

@@ -61,6 +61,11 @@ fn condition(pending: &Pending, may_pause: bool) -> Option<Condition> {
         );
         return Some(Condition::coded(Code::FilesMapped, text));
     }
+    if let Some(name) = pending.first_changing() {
+        let text =
+            format!("{name} has changed again during its upload. If that goes on, raise --files-wait above its size");
+        return Some(Condition::coded(Code::FilesPending, text));
+    }
     pending.uploads().next().map(|(name, _)| uploading(pending.uploads().len(), name))
 }
 

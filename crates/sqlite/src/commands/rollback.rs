@@ -272,7 +272,8 @@ impl Rollback {
                 acknowledged = state.acknowledged;
                 progressed_at = Instant::now();
             } else if progressed_at.elapsed() > STALL_TIMEOUT {
-                let why = format!("no progress for {} s ({})", STALL_TIMEOUT.as_secs(), state.last_error);
+                let cause = if state.last_error.is_empty() { "no response" } else { &state.last_error };
+                let why = format!("no progress for {} s ({cause})", STALL_TIMEOUT.as_secs());
                 return Err(unconfirmed(Code::Unavailable, &why));
             }
             progress("sending", acknowledged.since(start.acknowledged), start.confirmed_end.since(start.acknowledged));

@@ -34,6 +34,8 @@ pub struct Link {
     pub stalls_uploads: AtomicBool,
     /// The same, but it continues afterwards.
     pub holds_uploads: AtomicBool,
+    /// This many of the next responses become the 404 of a proxy that has no server.
+    pub unrouted: AtomicU64,
     pub listing_delay_ms: AtomicU64,
     pub listings: AtomicU64,
     /// This many of the next listings of a directory lose their connection.
@@ -59,7 +61,17 @@ impl Link {
             }
             if link.stalls_uploads.load(SeqCst) && *sent > 200_000 { Verdict::Stall } else { Verdict::Pass }
         };
-        format!("http://127.0.0.1:{}", tcp_proxy::start(port, request, |_, _| Verdict::Pass))
+        let link = self.clone();
+        let response = move |_: &mut usize, bytes: &mut [u8]| {
+            if bytes.starts_with(b"HTTP/1.1 2")
+                && link.unrouted.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok()
+            {
+                let page = b"HTTP/1.1 404 Not Found\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
+                bytes[..page.len()].copy_from_slice(page);
+            }
+            Verdict::Pass
+        };
+        format!("http://127.0.0.1:{}", tcp_proxy::start(port, request, response))
     }
 }
 

@@ -205,15 +205,23 @@ impl<H: Host> Cutter<H> {
                 None => WHOLE_BINARY_LOG_BYTES_MAX,
             },
         };
-        self.sampled_logs.remove(name);
+        let mut sweep = self.sampled_logs.remove(name).unwrap_or_default();
         if !is_continued || self.draft.torn.contains_key(name) {
-            Reuse::Nothing
-        } else if self.is_closing || stat.stamp.bytes <= whole_bytes_max {
-            Reuse::FirstRead
-        } else {
-            self.sampled_logs.insert(name.clone());
-            Reuse::BothReads
+            return Reuse::Nothing;
         }
+        if self.is_closing || stat.stamp.bytes <= whole_bytes_max {
+            return Reuse::FirstRead;
+        }
+        let stored = &self.catalog.entries[name].content;
+        if stat.stamp.bytes > stored.bytes() {
+            sweep.note_write();
+        }
+        let may_sweep = self.draft.sends_lagging && !self.draft.has(name);
+        let swept = if may_sweep { sweep.advance(stored.chunks().len()) } else { 0..0 };
+        if !sweep.is_done(stored.chunks().len()) {
+            self.sampled_logs.insert(name.clone(), sweep);
+        }
+        Reuse::BothReads { swept }
     }
 
     /// Whether this is the file that the catalog has, and it has grown or was not written since.

@@ -7,6 +7,7 @@ use std::ops::Range;
 
 /// How much is read at each place that is checked. Responses wait for these reads.
 const SAMPLE_BYTES: u64 = 4 << 10;
+const SWEPT_CHUNKS: usize = 4;
 const INTERVAL_MS_MAX: u64 = 600_000;
 /// Bell, backspace, tab, line feed, vertical tab, form feed, carriage return and escape.
 const TERMINAL_CONTROLS: &[u8] = b"\x07\x08\t\n\x0b\x0c\r\x1b";
@@ -74,6 +75,32 @@ impl TextLog {
 
     pub fn closed(self) -> Self {
         Self { was_closed: true, ..self }
+    }
+}
+
+/// Compares the middle of a large log a few chunks at a time, because reading all of it would delay responses.
+#[derive(Debug, Default)]
+pub(crate) struct Sweep {
+    next: usize,
+    /// The chunks that were compared since the log's last write.
+    compared: usize,
+}
+
+impl Sweep {
+    pub(super) fn note_write(&mut self) {
+        self.compared = 0;
+    }
+
+    /// The positions of the next chunks to compare, among that many.
+    pub(super) fn advance(&mut self, chunks: usize) -> Range<usize> {
+        let start = if self.next < chunks { self.next } else { 0 };
+        self.next = chunks.min(start + SWEPT_CHUNKS);
+        self.compared += self.next - start;
+        start..self.next
+    }
+
+    pub(super) fn is_done(&self, chunks: usize) -> bool {
+        self.compared >= chunks
     }
 }
 

@@ -61,7 +61,7 @@ impl<H: Host> Cutter<H> {
             known,
             pending: Pending::default(),
             wait_bytes,
-            sampled_logs: BTreeSet::new(),
+            sampled_logs: BTreeMap::new(),
             unsent_times: BTreeMap::new(),
             is_closing: false,
             databases: BTreeSet::new(),
@@ -105,8 +105,9 @@ impl<H: Host> Cutter<H> {
 
     /// Has the next cut store the logs and the times that have changed.
     pub fn add_logs(&mut self) {
-        let logs = self.host.inbox(|inbox| std::mem::take(&mut inbox.changed_logs));
-        self.draft.sends_times |= !logs.is_empty() || !self.unsent_times.is_empty();
+        let mut logs = self.host.inbox(|inbox| std::mem::take(&mut inbox.changed_logs));
+        logs.extend(self.sampled_logs.keys().cloned());
+        self.draft.sends_lagging |= !logs.is_empty() || !self.unsent_times.is_empty();
         for log in logs {
             self.revisit(log);
         }
@@ -115,9 +116,7 @@ impl<H: Host> Cutter<H> {
     /// Has the next cuts read every log whole, so that a stop leaves no stale bytes in the middle of one.
     pub fn begin_closing(&mut self) {
         self.is_closing = true;
-        for log in self.sampled_logs.clone() {
-            self.revisit(log);
-        }
+        self.add_logs();
     }
 
     /// Whether a cut would record something although no event has come.
@@ -125,7 +124,7 @@ impl<H: Host> Cutter<H> {
         let is_replicated = self.awaited.as_ref().is_none_or(|(_, commits)| self.host.is_replicated(commits));
         !self.draft.revisited.is_empty()
             || !self.draft.other.is_empty()
-            || self.draft.sends_times
+            || self.draft.sends_lagging
             || (is_replicated && self.awaits_commits())
     }
 
@@ -177,6 +176,12 @@ impl<H: Host> Cutter<H> {
         self.host.require_in_place()?;
         self.check_replication(&note, noted_pass);
         let changes = self.take_changes();
+        self.incomplete_since = if note.is_complete { None } else { self.incomplete_since.or(Some(first_pass)) };
+        let deletions = self.deletions.awaited(self.oldest_pending()).map(|seen| seen.first_pass);
+        let covered_pass = deletions.chain(self.incomplete_since).map(|pass| pass - 1).fold(stored_pass, u64::min);
+        // A deletion that has waited behind a pending file holds responses again once that file is stored.
+        self.host.inbox(|inbox| inbox.covered_pass = inbox.covered_pass.min(covered_pass));
+
         // Invariant 8: the verdict is "not protected" before the stored state lacks a file, and until it no longer does.
         if changes.iter().any(|it| matches!(it, Change::Pending(_))) && self.pending.names().next().is_some() {
             self.host.report(&self.catalog, &self.pending);
@@ -184,12 +189,9 @@ impl<H: Host> Cutter<H> {
         self.append(Cut { since_ms, time_ms, stored_ms: self.host.latest_ms(), changes })?;
         self.host.report(&self.catalog, &self.pending);
 
-        self.incomplete_since = if note.is_complete { None } else { self.incomplete_since.or(Some(first_pass)) };
-        let deletions = self.deletions.awaited(self.oldest_pending()).map(|seen| seen.first_pass);
-        let covered_pass = deletions.chain(self.incomplete_since).map(|pass| pass - 1).fold(stored_pass, u64::min);
         self.host.inbox(|inbox| {
             inbox.stored_pass = inbox.stored_pass.max(stored_pass);
-            inbox.covered_pass = inbox.covered_pass.max(covered_pass);
+            inbox.covered_pass = covered_pass;
             inbox.equal_ms = inbox.equal_ms.max(time_ms);
             assert!(inbox.covered_pass <= inbox.stored_pass, "no response passes before its files are stored");
             assert!(inbox.stored_pass <= inbox.pass, "only a pass that has run can be stored");

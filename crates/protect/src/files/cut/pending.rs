@@ -101,6 +101,11 @@ impl Pending {
         self.files.iter().filter(|(_, file)| file.is_busy()).map(|(name, _)| name).chain(&self.unsettled)
     }
 
+    /// A file that was written again during its last upload.
+    pub fn first_changing(&self) -> Option<&Name> {
+        self.files.iter().find(|(_, file)| file.is_changing).map(|(name, _)| name)
+    }
+
     /// Whether the catalog must mark the path as pending.
     pub fn needs_mark(&self, name: &Name) -> bool {
         self.contains(name) || self.unsettled.contains(name) || self.mapped.contains(name)

@@ -40,13 +40,15 @@ pub(crate) trait Reader {
 }
 
 /// What the hashes of the stored version are good for.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Reuse {
     Nothing,
     /// The file has grown, so they stand in for the first read.
     FirstRead,
-    /// The same for a large log, of which the second read covers only the first and the last of those chunks.
-    BothReads,
+    /// The same for a large log, of which the second read covers only the first, the last and the swept chunks.
+    BothReads {
+        swept: Range<usize>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -131,8 +133,8 @@ impl<P: Pinned> Reading<P> {
             parts.extend(stored.map(|((range, chunk), _)| Part::new(range, chunk.hash)));
             unread.drain(..parts.len());
         }
-        if let (Reuse::BothReads, [_, middle @ .., _]) = (reuse, &mut parts[..]) {
-            for part in middle {
+        if let (Reuse::BothReads { swept }, [_, middle @ .., _]) = (reuse, &mut parts[..]) {
+            for (_, part) in (1..).zip(middle).filter(|(position, _)| !swept.contains(position)) {
                 part.check = Check::Skipped;
             }
         }

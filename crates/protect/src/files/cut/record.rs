@@ -20,7 +20,7 @@ impl<H: Host> Cutter<H> {
             self.host.inbox(|inbox| inbox.empty_files.insert(name.clone(), entry.attributes));
         }
         // Invariant 9: a program that touches a file for each request would otherwise pay an upload for every read.
-        if touched.len() == changes.len() && !self.draft.sends_times && !self.is_closing {
+        if touched.len() == changes.len() && !self.draft.sends_lagging && !self.is_closing {
             self.unsent_times.extend(touched);
             return Vec::new();
         }

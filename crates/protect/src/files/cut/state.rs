@@ -3,6 +3,7 @@
 use super::deletions::{Deletions, Seen};
 use super::host::{Host, PinOf};
 use super::known::Known;
+use super::logs::Sweep;
 use super::pending::Pending;
 use super::reading::Reading;
 use crate::files::catalog::{Catalog, Change};
@@ -19,8 +20,8 @@ pub(crate) struct Cutter<H: Host> {
     pub pending: Pending,
     /// A larger file uploads in the background.
     pub(super) wait_bytes: u64,
-    /// The logs of which a cut has compared only the ends.
-    pub sampled_logs: BTreeSet<Name>,
+    /// The logs that have not been compared whole since their last write.
+    pub sampled_logs: BTreeMap<Name, Sweep>,
     /// The entries of which only the time has changed. They go with a later cut.
     pub unsent_times: BTreeMap<Name, Entry>,
     pub(super) is_closing: bool,
@@ -68,8 +69,8 @@ pub(super) struct Draft<P> {
     pub seen: BTreeSet<Name>,
     /// The marks of torn and lost files, which follow the entries.
     pub flaws: BTreeMap<Name, Vec<Change>>,
-    /// The cut is recorded even if only times have changed.
-    pub sends_times: bool,
+    /// The cut stores what may lag: logs, and times alone.
+    pub sends_lagging: bool,
 }
 
 impl<P> Default for Draft<P> {
@@ -90,7 +91,7 @@ impl<P> Default for Draft<P> {
             wants_pause: false,
             seen: BTreeSet::new(),
             flaws: BTreeMap::new(),
-            sends_times: false,
+            sends_lagging: false,
         }
     }
 }

@@ -279,7 +279,7 @@ impl Cutting {
         let Some(changed) = self.shared.barrier.inbox(|inbox| inbox.changed()) else { return };
         let stored = known.paths().iter().filter(|(name, version)| {
             let is_settled = version.is_trusted && version.stamp.changed_ms() + CLOCK_TICK_MS <= saved_ms;
-            let lags = changed.contains(name) || sampled_logs.contains(name) || unsent_times.contains_key(name);
+            let lags = changed.contains(name) || sampled_logs.contains_key(name) || unsent_times.contains_key(name);
             is_settled && !pending.needs_mark(name) && !lags
         });
         let files = stored.filter_map(|(name, version)| Some((name, version.stamp, catalog.entries.get(name)?)));
@@ -299,9 +299,8 @@ impl Cutting {
 
     fn close(&mut self) -> Result<()> {
         self.recheck_from = Name::root();
-        self.cutter.begin_closing();
         self.look_for_changes(usize::MAX);
-        self.cutter.add_logs();
+        self.cutter.begin_closing();
         if !self.cutter.pending.mapped.is_empty() {
             mappings::follow(&mut self.cutter, &mappings::scan());
         }

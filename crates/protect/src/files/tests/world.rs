@@ -148,7 +148,8 @@ impl World {
     }
 
     fn notify(&mut self, path: &Name, touch: Touch) {
-        let overflows = self.pace > 0 && self.random.below(if self.now_ms < self.busy_until_ms { 600 } else { 60 }) == 0;
+        let overflows =
+            self.pace > 0 && self.random.below(if self.now_ms < self.busy_until_ms { 600 } else { 60 }) == 0;
         if overflows {
             self.inbox.overflow();
         } else if self.watched.contains(&path.parent().unwrap_or_default()) {

@@ -6,7 +6,8 @@ use super::context::{CaptureError, Options};
 use crate::formats::batch::{CONTENT_TYPE, FILES_MAGIC};
 use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::{ConnectOptions, StreamError};
-use highwater_client::{Answer, Head, Stream};
+use highwater_client::backend::Failure;
+use highwater_client::{Answer, Cause, Head, Stream};
 use std::time::{Duration, Instant};
 
 /// Another node may have an intact copy.
@@ -97,6 +98,16 @@ impl CatalogStream {
     /// # Errors
     /// The request's last failure.
     pub fn request<T>(&self, attempt: impl Fn() -> Answer<T>) -> Result<Option<T>, CaptureError> {
+        let has_server = self.remote.transport().has_server;
+        let attempt = || if has_server { unless_from_proxy(attempt()) } else { attempt() };
         Ok(self.remote().request_unless_corrupt(DAMAGE_REPORTS_MAX, attempt)?)
     }
+}
+
+/// A proxy may respond with 404 while its server restarts. That must not pass for a deleted stream or a lost chunk.
+fn unless_from_proxy<T>(response: Answer<T>) -> Answer<T> {
+    if response.cause() == Some(Cause::NotFound) && highwater_api::Code::parse(&response.code).is_none() {
+        return Failure::new(Cause::Unavailable, "a 404 that is not from a Highwater server").into_answer();
+    }
+    response
 }

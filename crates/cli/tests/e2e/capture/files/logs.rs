@@ -116,3 +116,23 @@ fn a_stop_stores_a_change_in_the_middle_of_a_large_log() {
     place.run("db restore URL new/").ok();
     assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_change_in_the_middle_of_a_large_log_is_found_while_it_runs() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/app.log", "one\n".repeat(7 << 20));
+    let gated = place.gated("URL data/ --files");
+    confirm(&gated);
+    let log = File::options().write(true).open(place.path("data/app.log")).unwrap();
+    signal(&gated.capture.process, Signal::STOP);
+    log.write_all_at(b"two\n", 18 << 20).unwrap();
+    log.write_all_at(b"two\n", 28 << 20).unwrap();
+    signal(&gated.capture.process, Signal::CONT);
+    // Each sending of the logs compares four more chunks.
+    for _ in 0..2 {
+        place.run("db push data").ok();
+    }
+    place.run("db restore URL new/").ok();
+    assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
+}

@@ -230,3 +230,17 @@ fn an_uploaded_database_is_a_file_until_it_is_used_and_after_it_is_overwritten()
     }
     assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_proxys_404_is_an_outage() {
+    let place = Place::new(Kind::Server);
+    let gated = place.gated("URL data/ --files");
+    confirm(&gated);
+    place.link.unrouted.store(4, SeqCst);
+    write(&place, "data/upload", noise(1, 1_000));
+    confirm(&gated);
+    assert_eq!(place.link.unrouted.load(SeqCst), 0);
+    place.run("db restore URL copy/").ok();
+    assert_eq!(tree(&place.path("copy")), tree(&place.path("data")));
+}

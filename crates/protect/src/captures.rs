@@ -17,6 +17,8 @@ use std::time::{Duration, Instant};
 
 /// Leaves new databases the time to claim their streams.
 const FIRST_REPORT: Duration = Duration::from_secs(2);
+/// While files are pending, a new machine waits for this one to notice its start.
+const HANDOVER_POLL: Duration = Duration::from_secs(2);
 
 /// The driver's state after its last step.
 #[derive(Clone, Default)]
@@ -133,7 +135,18 @@ impl Captures {
                 }
             }
             self.record_transfers();
-            self.record_renames_for(DirectoryStream::REPORT_INTERVAL);
+            self.await_next_report();
+        }
+    }
+
+    fn await_next_report(&self) {
+        let Some(files) = &self.files else { return self.record_renames_for(DirectoryStream::REPORT_INTERVAL) };
+        let began = Instant::now();
+        while let Some(left) = DirectoryStream::REPORT_INTERVAL.checked_sub(began.elapsed()) {
+            self.record_renames_for(left.min(HANDOVER_POLL));
+            if files.has_pending() {
+                self.check_last_start(Duration::ZERO);
+            }
         }
     }
 
@@ -263,6 +276,10 @@ impl Members for Captures {
     fn while_unchanged(&self, action: &mut dyn FnMut()) {
         let _driver = self.driver.locked();
         action();
+    }
+
+    fn is_fenced(&self) -> bool {
+        self.view().failure.is_some_and(|failure| failure.is_fenced())
     }
 
     fn fail(&self, error: Error) {

@@ -27,7 +27,8 @@ pub fn run(operand: &Operand, nodes: Option<Nodes>) -> Result<()> {
 }
 
 fn dismiss_losses(root: &Path, status: &files::Status) -> Result<()> {
-    if !status.incomplete.is_empty() {
+    // A run that has just started has not published its losses yet.
+    if status.running || !status.incomplete.is_empty() {
         ensure!(status.running, "only `highwater protect` can record this; start it on {} first", root.display());
         let request = files::Status::request_dismissal(root)?;
         held_push::wait(root, Some(RECORD_TIMEOUT), |_| Ok(!request.exists()))?;

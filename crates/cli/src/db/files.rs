@@ -10,7 +10,7 @@ use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
-use highwater_protect::files::{Report, Stored, whole_state_advice};
+use highwater_protect::files::{Report, Stored};
 use highwater_sqlite::capture::Options;
 use serde_json::json;
 
@@ -87,14 +87,6 @@ pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: 
     match report.problems.len() {
         0 => Ok(()),
         count => Err(exit::with(Status::Differs, format!("{count} path(s) differ or are damaged"))),
-    }
-}
-
-pub(super) fn print_way_back(url: &str, report: &Report) {
-    if let Some(time_ms) = report.whole_time_ms
-        && !(report.pending.is_empty() && report.incomplete.is_empty())
-    {
-        eprintln!("highwater: {}", whole_state_advice(url, time_ms));
     }
 }
 

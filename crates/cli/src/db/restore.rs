@@ -163,7 +163,11 @@ pub fn directory(
     let mut page = json!({ "databases": results });
     if let Some(report) = &report {
         files::print_problems(report);
-        files::print_way_back(url, report);
+        if let Some(advice) = &report.way_back
+            && !(report.pending.is_empty() && report.incomplete.is_empty())
+        {
+            eprintln!("highwater: {advice}");
+        }
         page["files"] = serde_json::to_value(report)?;
     }
     if json {

@@ -23,14 +23,33 @@ pub(crate) enum Change {
     Retention(Option<u64>),
     /// The stored version changed while it was read. Only a file without a clean version is stored like that.
     Torn(Name),
-    /// The path was pending when its machine was lost. The time is that of the last whole state before.
-    Lost(Name, Option<u64>),
+    /// The path was pending when its machine was lost.
+    Lost(Name, Loss),
+    /// What a pending path waits for, which tells a new machine whether to wait too.
+    Waits(Name, Obstacle),
     /// The operator has accepted every loss so far.
     DismissLosses,
     /// Only in an image: the time of the last whole state.
     WholeAt(u64),
     /// Only in an image: what the path was in that state.
     WholeEntry(Name, Option<Entry>),
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Loss {
+    /// When a start found it.
+    pub found_ms: u64,
+    /// The time of the last whole state before.
+    pub whole_ms: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Obstacle {
+    Upload = 0,
+    /// The file is busy or mapped, and can be stored once the program has ended.
+    Program = 1,
+    /// The path cannot be read.
+    Operator = 2,
 }
 
 /// The changes up to one instant. A reader applies all of them, or none.
@@ -62,7 +81,9 @@ pub(crate) struct Catalog {
     pub pending: BTreeSet<Name>,
     pub deleted_databases: BTreeMap<Name, u64>,
     pub torn: BTreeSet<Name>,
-    pub lost: BTreeMap<Name, Option<u64>>,
+    pub lost: BTreeMap<Name, Loss>,
+    /// For the pending paths that wait for more than their upload.
+    pub obstacles: BTreeMap<Name, Obstacle>,
     /// `None` if nothing is pending, or something always has been.
     pub whole: Option<Whole>,
 }
@@ -124,7 +145,9 @@ impl Catalog {
             Change::ForgetDeletion(name) => _ = self.deleted_databases.remove(&name),
             Change::Retention(window) => self.retention_ms = window,
             Change::Torn(name) => _ = self.torn.insert(name),
-            Change::Lost(name, whole_ms) => _ = self.lost.insert(name, whole_ms),
+            Change::Lost(name, loss) => _ = self.lost.insert(name, loss),
+            Change::Waits(name, Obstacle::Upload) => _ = self.obstacles.remove(&name),
+            Change::Waits(name, obstacle) => _ = self.obstacles.insert(name, obstacle),
             Change::DismissLosses => {
                 self.torn.retain(|name| self.pending.contains(name));
                 self.lost.clear();
@@ -135,6 +158,7 @@ impl Catalog {
     }
 
     fn set(&mut self, name: Name, entry: Option<Entry>) {
+        self.obstacles.remove(&name);
         let before = match &entry {
             Some(entry) => self.entries.insert(name.clone(), entry.clone()),
             None => self.entries.remove(&name),
@@ -160,14 +184,24 @@ impl Catalog {
         for (name, entry) in entries {
             past.set(name, entry);
         }
-        past.lost.retain(|_, whole_ms| *whole_ms != Some(time_ms));
+        past.lost.retain(|_, loss| loss.whole_ms != Some(time_ms));
+        past.obstacles.clear();
         past.deleted_databases.retain(|_, deleted_ms| *deleted_ms <= time_ms);
         Some(past)
     }
 
-    /// The time of the last state before the pending paths, or else before the latest loss.
-    pub fn whole_time_ms(&self) -> Option<u64> {
-        self.whole.as_ref().map(|whole| whole.time_ms).or_else(|| self.lost.values().copied().max().flatten())
+    /// The time of the last state before the pending paths. After a loss, that state is kept for one more window.
+    pub fn whole_time_ms(&self, now_ms: u64) -> Option<u64> {
+        let losses = self.lost.values().filter(|loss| self.is_in_window(loss.found_ms, now_ms));
+        self.whole.as_ref().map(|whole| whole.time_ms).or_else(|| losses.filter_map(|loss| loss.whole_ms).max())
+    }
+
+    pub fn is_in_window(&self, time_ms: u64, now_ms: u64) -> bool {
+        self.retention_ms.is_none_or(|window| now_ms.saturating_sub(time_ms) <= window)
+    }
+
+    pub fn obstacle(&self, name: &Name) -> Obstacle {
+        self.obstacles.get(name).copied().unwrap_or(Obstacle::Upload)
     }
 
     pub fn has(&self, name: &Name) -> bool {
@@ -192,8 +226,9 @@ impl Catalog {
     /// The changes that say what the entries lack. They must follow the entries.
     pub fn marks(&self) -> impl Iterator<Item = Change> {
         let pending = self.pending.iter().cloned().map(Change::Pending);
-        let lost = self.lost.iter().map(|(name, whole_ms)| Change::Lost(name.clone(), *whole_ms));
-        pending.chain(self.torn.iter().cloned().map(Change::Torn)).chain(lost)
+        let lost = self.lost.iter().map(|(name, loss)| Change::Lost(name.clone(), *loss));
+        let obstacles = self.obstacles.iter().map(|(name, obstacle)| Change::Waits(name.clone(), *obstacle));
+        pending.chain(obstacles).chain(self.torn.iter().cloned().map(Change::Torn)).chain(lost)
     }
 
     /// The changes that build it from nothing.

@@ -1,6 +1,6 @@
 //! Encodes the catalog's frames, images and manifest (`docs/formats/files.md`).
 
-use super::catalog::{Catalog, Change, Claim, Cut};
+use super::catalog::{Catalog, Change, Claim, Cut, Loss, Obstacle};
 use super::entry::{Attributes, CHUNK_BYTES_MAX, Chunk, Content, Entry};
 use super::name::Name;
 use bytes::Bytes;
@@ -37,6 +37,7 @@ const CHANGE_LOST: u8 = 8;
 const CHANGE_DISMISS_LOSSES: u8 = 9;
 const CHANGE_WHOLE_AT: u8 = 10;
 const CHANGE_WHOLE_ENTRY: u8 = 11;
+const CHANGE_WAITS: u8 = 12;
 
 const CONTENT_DIRECTORY: u8 = 1;
 const CONTENT_LINK: u8 = 2;
@@ -210,7 +211,10 @@ fn put_change(writer: &mut Writer, change: &Change) {
         Change::ForgetDeletion(name) => _ = writer.u8(CHANGE_FORGET_DELETION).bytes(name.bytes()),
         Change::Retention(window) => _ = writer.u8(CHANGE_RETENTION).option(*window, put_ms),
         Change::Torn(name) => _ = writer.u8(CHANGE_TORN).bytes(name.bytes()),
-        Change::Lost(name, whole_ms) => _ = writer.u8(CHANGE_LOST).bytes(name.bytes()).option(*whole_ms, put_ms),
+        Change::Lost(name, loss) => {
+            writer.u8(CHANGE_LOST).bytes(name.bytes()).u64(loss.found_ms).option(loss.whole_ms, put_ms);
+        }
+        Change::Waits(name, obstacle) => _ = writer.u8(CHANGE_WAITS).bytes(name.bytes()).u8(*obstacle as u8),
         Change::DismissLosses => _ = writer.u8(CHANGE_DISMISS_LOSSES),
         Change::WholeAt(time_ms) => _ = writer.u8(CHANGE_WHOLE_AT).u64(*time_ms),
         Change::WholeEntry(name, entry) => {
@@ -261,12 +265,20 @@ fn take_change(reader: &mut Reader) -> Decoded<Change> {
         CHANGE_FORGET_DELETION => Change::ForgetDeletion(take_name(reader)?),
         CHANGE_RETENTION => Change::Retention(reader.option(Reader::u64)?),
         CHANGE_TORN => Change::Torn(take_name(reader)?),
-        CHANGE_LOST => Change::Lost(take_name(reader)?, reader.option(Reader::u64)?),
+        CHANGE_LOST => {
+            Change::Lost(take_name(reader)?, Loss { found_ms: reader.u64()?, whole_ms: reader.option(Reader::u64)? })
+        }
+        CHANGE_WAITS => Change::Waits(take_name(reader)?, take_obstacle(reader)?),
         CHANGE_DISMISS_LOSSES => Change::DismissLosses,
         CHANGE_WHOLE_AT => Change::WholeAt(reader.u64()?),
         CHANGE_WHOLE_ENTRY => Change::WholeEntry(take_name(reader)?, reader.option(take_entry)?),
         _ => return Err(DecodeError::Invalid("change")),
     })
+}
+
+fn take_obstacle(reader: &mut Reader) -> Decoded<Obstacle> {
+    let (number, all) = (reader.u8()?, [Obstacle::Upload, Obstacle::Program, Obstacle::Operator]);
+    all.into_iter().find(|obstacle| *obstacle as u8 == number).ok_or(DecodeError::Invalid("obstacle"))
 }
 
 fn take_entry(reader: &mut Reader) -> Decoded<Entry> {

@@ -1,8 +1,11 @@
-//! Lets a healthy old machine finish its uploads before a new one fences it.
+//! Lets a healthy old machine store its pending files before a new one claims the catalog.
+//!
+//! The new machine first waits for the uploads under way, while the old one still serves. It then claims the databases,
+//! which stops the old program, and waits for whatever is pending after that.
 
-use super::catalog::Change;
+use super::catalog::{Change, Obstacle};
 use super::name::Name;
-use super::store::reader::Replay;
+use super::store::reader::{Replay, is_damage};
 use crate::error::Result;
 use crate::tree::names;
 use std::collections::BTreeSet;
@@ -10,42 +13,90 @@ use std::time::{Duration, Instant};
 
 /// How often a writer repeats the marks of the uploads that it is sending.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(3);
-/// After this time without news of them, the old machine is gone or cannot finish them.
+/// After this time without news, the old machine is gone or cannot finish.
 const SILENCE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Waits once for each upload that is under way now, so that later ones cannot keep a deploy from ending.
-pub(super) fn await_uploads(loaded: &Replay) -> Result<()> {
-    let mut replay = loaded.store.cuts_from(loaded.offset);
-    replay.catalog.pending.clone_from(&loaded.catalog.pending);
-    replay.catch_up()?;
-    let mut awaited = replay.catalog.pending.clone();
-    let (mut heard_at, mut reported_at) = (Instant::now(), None::<Instant>);
-    while !awaited.is_empty() && heard_at.elapsed() < SILENCE {
-        if reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
-            reported_at = Some(Instant::now());
-            let files = names(&Vec::from_iter(awaited.iter().map(Name::to_string)));
-            log!("waiting in case another machine is still uploading {files}");
-        }
-        std::thread::sleep(POLL);
-        while let Some(cut) = replay.next_cut()? {
-            for change in &cut.changes {
-                let is_news = follow(&mut awaited, change);
+pub(super) struct Handover {
+    /// It follows only the marks.
+    replay: Replay,
+    reported_at: Option<Instant>,
+}
+
+impl Handover {
+    /// Waits once for each upload that is under way now, so that later ones cannot keep a deploy from ending. `None` if
+    /// the old machine is gone.
+    pub fn await_uploads(loaded: &Replay) -> Result<Option<Self>> {
+        let mut handover = Self { replay: loaded.store.cuts_from(loaded.offset), reported_at: None };
+        loaded.catalog.marks().for_each(|mark| handover.replay.catalog.change(mark));
+        handover.read()?;
+        let mut awaited = handover.pending(&[Obstacle::Upload]);
+        let (mut heard_at, mut is_alive) = (Instant::now(), awaited.is_empty());
+        while !awaited.is_empty() && heard_at.elapsed() < SILENCE {
+            for change in handover.poll(&awaited)? {
+                is_alive = true;
+                let is_news = match &change {
+                    Change::Put(name, _) | Change::Remove(name) | Change::Waits(name, _) => awaited.remove(name),
+                    Change::Pending(name) => awaited.contains(name),
+                    _ => false,
+                };
                 if is_news {
                     heard_at = Instant::now();
                 }
             }
         }
+        Ok(is_alive.then_some(handover))
     }
-    Ok(())
-}
 
-/// Returns whether the change is about an awaited upload.
-fn follow(awaited: &mut BTreeSet<Name>, change: &Change) -> bool {
-    match change {
-        Change::Put(name, _) | Change::Remove(name) => awaited.remove(name),
-        Change::Pending(name) => awaited.contains(name),
-        _ => false,
+    /// The old machine must have been told to stop, or this may never end.
+    pub fn await_last_cut(mut self) -> Result<()> {
+        self.read()?;
+        let mut heard_at = Instant::now();
+        loop {
+            let awaited = self.pending(&[Obstacle::Upload, Obstacle::Program]);
+            if awaited.is_empty() || heard_at.elapsed() >= SILENCE {
+                return Ok(());
+            }
+            let changes = self.poll(&awaited)?;
+            if !changes.is_empty() {
+                heard_at = Instant::now();
+            }
+        }
+    }
+
+    fn pending(&self, obstacles: &[Obstacle]) -> BTreeSet<Name> {
+        let catalog = &self.replay.catalog;
+        catalog.pending.iter().filter(|name| obstacles.contains(&catalog.obstacle(name))).cloned().collect()
+    }
+
+    fn poll(&mut self, awaited: &BTreeSet<Name>) -> Result<Vec<Change>> {
+        if self.reported_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL) {
+            self.reported_at = Some(Instant::now());
+            let files = names(&Vec::from_iter(awaited.iter().map(Name::to_string)));
+            log!("waiting in case another machine is still uploading {files}");
+        }
+        std::thread::sleep(POLL);
+        self.read()
+    }
+
+    /// The changes since the last call.
+    fn read(&mut self) -> Result<Vec<Change>> {
+        let mut changes = Vec::new();
+        loop {
+            match self.replay.next_cut() {
+                Ok(Some(cut)) => {
+                    self.replay.apply(&cut);
+                    changes.extend(cut.changes);
+                }
+                Ok(None) => return Ok(changes),
+                // The old machine may have collected those cuts during this one's download.
+                Err(error) if is_damage(&error) => {
+                    self.replay = self.replay.store.load()?;
+                    return Ok(changes);
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 }

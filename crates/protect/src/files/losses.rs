@@ -3,7 +3,7 @@
 use super::catalog::Catalog;
 use super::local::disk::Disk;
 use super::name::Name;
-use super::system::show_time;
+use super::system::{now_ms, show_time};
 use highwater_sqlite::capture::{key_flag, quoted};
 use std::collections::BTreeSet;
 
@@ -30,19 +30,23 @@ pub(super) fn warn(disk: &Disk, url: &str, catalog: &Catalog, lost: &[Name]) {
     for name in &names {
         log!("warning: {} {}", disk.path(name).display(), describe(catalog, name));
     }
-    if let Some(time_ms) = catalog.whole_time_ms()
+    if let Some(advice) = way_back(url, catalog)
         && !names.is_empty()
     {
-        log!("{}", whole_state_advice(url, time_ms));
+        log!("{advice}");
     }
 }
 
-/// Names the commands that bring back the last whole state, which has this time.
-#[must_use]
-pub fn whole_state_advice(url: &str, time_ms: u64) -> String {
+/// Names the commands that bring back the last whole state.
+pub(super) fn way_back(url: &str, catalog: &Catalog) -> Option<String> {
+    let time_ms = catalog.whole_time_ms(now_ms())?;
     let (flags, url) = (format!("--at {}{}", show_time(time_ms), key_flag(url)), quoted(url));
-    format!(
-        "`highwater db restore {url} whole/ {flags}` restores the last whole state, without any later write. \
-         `highwater db rollback {url} {flags}` goes back to it"
-    )
+    let rest = if catalog.is_in_window(time_ms, now_ms()) {
+        format!("`highwater db rollback {url} {flags}` goes back to it")
+    } else {
+        "It precedes the retention window, so its databases may be newer".to_owned()
+    };
+    Some(format!(
+        "`highwater db restore {url} whole/ {flags}` restores the last whole state, without any later write. {rest}"
+    ))
 }

@@ -30,7 +30,6 @@ mod tests;
 
 pub use format::check_decoding;
 pub use local::folder::Status;
-pub use losses::whole_state_advice;
 pub use stored::{Contents, Report, Revision, Stored, Takeover, is_catalog};
 
 pub(crate) use local::disk::Disk;

@@ -3,10 +3,12 @@
 use super::barrier::Barrier;
 use super::catalog::{Catalog, Change};
 use super::entry::Kind;
+use super::handover::Handover;
 use super::local::disk::{Disk, Scan, stat_of};
 use super::local::folder::{Folder, Record};
 use super::local::index::Index;
 use super::local::plan::{self, Origin};
+use super::losses;
 use super::name::Name;
 use super::reconcile::{Plan, Reconciled};
 use super::store::collection::Collection;
@@ -14,7 +16,6 @@ use super::store::reader::{Replay, Store, is_damage};
 use super::store::writer::Writer;
 use super::survey::Survey;
 use super::system::{now_ms, random, show_time};
-use super::{handover, losses};
 use crate::config::{Config, FilesConfig};
 use crate::error::{Error, Result};
 use crate::platform::Watcher;
@@ -69,6 +70,8 @@ pub(crate) struct Opening {
     /// `None` if there is no catalog yet, or it cannot be read.
     replay: Option<Replay>,
     pub(super) origin: Origin,
+    /// Set while another machine may still be running.
+    handover: Option<Handover>,
     is_damaged: bool,
     /// What an outage has left to compare later.
     scan: Option<Scan>,
@@ -98,6 +101,7 @@ impl Opening {
             index: remembered.index,
             replay: None,
             origin: Origin::First,
+            handover: None,
             is_damaged: false,
             scan: None,
             reconciled: Reconciled::default(),
@@ -187,11 +191,7 @@ impl Opening {
         }
         // Any other directory has the pending files itself.
         if let (Origin::Unknown | Origin::Outdated, Some(replay)) = (self.origin, &self.replay) {
-            match handover::await_uploads(replay) {
-                // The old machine may have collected those cuts. The claim reads the catalog again.
-                Err(error) if is_damage(&error) => {}
-                result => result?,
-            }
+            self.handover = Handover::await_uploads(replay)?;
         }
         Ok(successors)
     }
@@ -224,6 +224,11 @@ impl Opening {
 
     pub fn has_stored_files(&self) -> bool {
         self.replay.as_ref().is_some_and(|replay| !replay.catalog.entries.is_empty())
+    }
+
+    /// Follows the claim of the directory, which has the last writer stop its program.
+    pub fn await_last_cut(&mut self) -> Result<()> {
+        self.handover.take().map_or(Ok(()), Handover::await_last_cut)
     }
 
     /// Fences the last writer. Invariant 13: what that has confirmed until now is read afterwards.

@@ -1,6 +1,6 @@
 //! A directory's stored files, for the commands that work on its URL.
 
-use super::catalog::{Catalog, Change, Claim, Cut};
+use super::catalog::{Catalog, Change, Claim, Cut, Loss};
 use super::entry::{Chunk, Kind};
 use super::local::disk::Disk;
 use super::local::folder::{Record, Status};
@@ -13,7 +13,7 @@ use super::store::reader::{Past, Store, is_damage};
 use super::store::transfer;
 use super::store::writer::Writer;
 use super::survey::Survey;
-use super::system::{now_ms, random};
+use super::system::{now_ms, random, show_time};
 use crate::error::Error;
 use crate::platform::sync_file_system;
 use crate::tree::exclude::is_excluded;
@@ -94,6 +94,9 @@ pub struct Report {
     pub incomplete: BTreeMap<String, String>,
     /// If a path is pending or incomplete, the time of the last whole state.
     pub whole_time_ms: Option<u64>,
+    /// After a restore, the commands that bring that state back.
+    #[serde(skip)]
+    pub way_back: Option<String>,
 }
 
 fn parse_all(names: &[&str]) -> BTreeSet<Name> {
@@ -146,7 +149,7 @@ impl Stored {
             time_ms: *time_ms,
             retention_ms: *retention_ms,
             incomplete: losses::describe_all(&self.catalog).collect(),
-            whole_time_ms: self.catalog.whole_time_ms(),
+            whole_time_ms: self.catalog.whole_time_ms(now_ms()),
         }
     }
 
@@ -196,7 +199,8 @@ impl Stored {
             paths: self.catalog.entries.keys().filter(|name| is_wanted(name)).count(),
             pending: self.catalog.pending.iter().filter(|name| is_wanted(name)).map(Name::to_string).collect(),
             incomplete: losses::describe_all(&self.catalog).collect(),
-            whole_time_ms: self.catalog.whole_time_ms(),
+            whole_time_ms: self.catalog.whole_time_ms(now_ms()),
+            way_back: losses::way_back(self.store.url(), &self.catalog),
             ..Report::default()
         };
         report.incomplete.retain(|name, _| Path::new(name).starts_with(only));
@@ -294,10 +298,15 @@ impl Stored {
         require_new()?;
         let lease = writer.lease();
         self.for_each_chunk("copying files", |chunk| writer.put(&lease, chunk.id, &self.store.chunk(chunk.id)?))?;
-        // The new URL has no earlier state.
+        if let Some(time_ms) = self.catalog.whole_time_ms(now_ms()) {
+            log!(
+                "warning: some files are incomplete, and the last whole state, of {}, is not copied",
+                show_time(time_ms)
+            );
+        }
         let changes = self.catalog.changes().filter_map(|change| match change {
             Change::DeleteDatabase(..) | Change::WholeAt(_) | Change::WholeEntry(..) => None,
-            Change::Lost(name, _) => Some(Change::Lost(name, None)),
+            Change::Lost(name, loss) => Some(Change::Lost(name, Loss { whole_ms: None, ..loss })),
             change => Some(change),
         });
         writer.append(&[cut_of(changes.collect())])

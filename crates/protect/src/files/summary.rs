@@ -4,6 +4,7 @@ use crate::files::catalog::Catalog;
 use crate::files::cut::Pending;
 use crate::files::losses;
 use crate::files::name::Name;
+use crate::files::system::now_ms;
 use highwater_client::code::Code;
 use highwater_sqlite::capture::Condition;
 use std::collections::BTreeMap;
@@ -17,12 +18,13 @@ pub(super) struct Summary {
     pub pending_count: u64,
     pub incomplete: BTreeMap<String, String>,
     pub whole_time_ms: Option<u64>,
+    pub way_back: Option<String>,
     pub condition: Option<Condition>,
     pub retention_ms: Option<u64>,
 }
 
 impl Summary {
-    pub fn of(catalog: &Catalog, pending: &Pending, may_pause: bool) -> Self {
+    pub fn of(url: &str, catalog: &Catalog, pending: &Pending, may_pause: bool) -> Self {
         // A deleted file keeps its mark until its deletion is stored.
         let deleted = catalog.pending.first().map(|name| uploading(catalog.pending.len(), name));
         Self {
@@ -30,7 +32,8 @@ impl Summary {
             pending: pending.names().take(NAMES_MAX).map(Name::to_string).collect(),
             pending_count: pending.names().count() as u64,
             incomplete: losses::describe_all(catalog).take(NAMES_MAX).collect(),
-            whole_time_ms: catalog.whole_time_ms(),
+            whole_time_ms: catalog.whole_time_ms(now_ms()),
+            way_back: losses::way_back(url, catalog),
             condition: condition(pending, may_pause).or(deleted),
             retention_ms: catalog.retention_ms,
         }

@@ -180,7 +180,7 @@ impl DirectoryStart<'_> {
             if is_abandoned { stream.claim() } else { Err(error) }
         };
         match ownership.enter().and_then(|()| Ok(stream.claim().or_else(claim_again)?)) {
-            Ok(()) => {}
+            Ok(()) => self.files.as_mut().map_or(Ok(()), Opening::await_last_cut)?,
             Err(error @ (Error::WrongDeployment(_) | Error::Usage(_))) => return Err(error),
             Err(error) => log!("warning: another machine with this directory may not notice this start: {error}"),
         }

@@ -149,8 +149,8 @@ fn print_files(files: &highwater_protect::files::Status) {
     for (name, lack) in &files.incomplete {
         println!("  {name} {lack}");
     }
-    if let Some(time_ms) = files.whole_time_ms {
-        println!("{}", highwater_protect::files::whole_state_advice(&files.url, time_ms));
+    if let Some(advice) = &files.way_back {
+        println!("{advice}");
     }
     if files.incomplete.keys().any(|name| !files.pending.contains(name)) {
         println!("to accept these losses, run `highwater db dismiss` on this directory");

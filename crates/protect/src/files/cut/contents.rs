@@ -3,7 +3,7 @@
 use super::host::Host;
 use super::jobs::Uploaded;
 use super::pending::Job;
-use super::reading::{self, CLEAN_READ_WAIT_MS, Reader as _, is_torn};
+use super::reading::{self, CLEAN_READ_WAIT_MS, HotChunks, Reader as _, is_torn};
 use super::state::Cutter;
 use crate::error::Result;
 use crate::files::catalog::Change;
@@ -19,7 +19,9 @@ impl<H: Host> Cutter<H> {
     /// Reads the pinned files again. One that has changed is revisited.
     pub(super) fn check_pinned(&mut self) {
         let mut spool = Default::default();
-        for (name, mut file) in std::mem::take(&mut self.draft.pinned) {
+        let mut files = Vec::from_iter(std::mem::take(&mut self.draft.pinned));
+        files.sort_by_key(|(_, file)| !file.reading.has_hot_chunks());
+        for (name, mut file) in files {
             match file.reading.check(self.host.reader(), &mut spool) {
                 Ok(()) => _ = self.draft.pinned.insert(name, file),
                 Err(error) => self.note_failure(name, &error),
@@ -48,8 +50,10 @@ impl<H: Host> Cutter<H> {
             return self.note_trouble(&name, error);
         }
         let now_ms = self.host.reader().now_ms();
-        let waited_ms = self.draft.torn.entry(name.clone()).or_insert(now_ms).abs_diff(now_ms);
-        let is_late = self.draft.torn.values().any(|since_ms| since_ms.abs_diff(now_ms) >= TORN_FILES_WAIT_MS);
+        let (since_ms, hot) = self.draft.torn.entry(name.clone()).or_insert((now_ms, HotChunks::default()));
+        hot.note(error);
+        let waited_ms = since_ms.abs_diff(now_ms);
+        let is_late = self.draft.torn.values().any(|(since_ms, _)| since_ms.abs_diff(now_ms) >= TORN_FILES_WAIT_MS);
         if waited_ms < CLEAN_READ_WAIT_MS && !is_late {
             self.draft.wants_pause = true;
             return self.revisit(name);
@@ -64,9 +68,9 @@ impl<H: Host> Cutter<H> {
         if !self.pending.is_current(job) {
             return;
         }
+        self.draft.marked.insert(job.name.clone());
         match result {
             Ok(Uploaded { entry, is_torn }) => {
-                self.draft.marked.insert(job.name.clone());
                 self.draft.entries.insert(job.name.clone(), entry);
                 self.pending.finish(job, !is_torn);
                 if is_torn {
@@ -78,12 +82,15 @@ impl<H: Host> Cutter<H> {
                 self.pending.finish(job, false);
                 self.host.inbox(|inbox| inbox.events.changed.insert(job.name.clone()));
             }
-            // A sidecar's program may outlive it, so a stop tries only once.
-            Err(error) if is_torn(&error) && !(job.is_last && self.is_closing) => {
+            Err(error) if is_torn(&error) => {
                 self.pending.finish(job, false);
                 self.pending.note_busy(&job.name, self.host.reader().now_ms());
             }
             Err(error) => self.note_trouble(&job.name, &error),
+        }
+        // A sidecar's program may outlive it, and must not keep its stop from ending.
+        if self.is_closing && job.is_last && self.pending.is_uploading(&job.name) {
+            self.note_trouble(&job.name, &io::Error::other("it is still being written"));
         }
     }
 }

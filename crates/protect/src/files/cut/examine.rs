@@ -5,7 +5,7 @@ use super::logs::{Lag, TextLog};
 use super::reading::{Reader as _, Reading, Reuse, check_size};
 use super::state::{Cutter, Examined};
 use crate::error::Result;
-use crate::files::entry::{Content, Entry, Kind, Stat};
+use crate::files::entry::{Content, Entry, Kind, Pinned as _, Stat, hash};
 use crate::files::name::Name;
 use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
@@ -37,13 +37,12 @@ impl<H: Host> Cutter<H> {
         let links = Vec::from_iter(inodes.flat_map(|inode| self.known.names_of(inode)).cloned());
         unread.extend(links.into_iter().filter(|_| !active(Bug::FilesIgnoreHardLinks)));
         for name in &unread {
-            let large = self
-                .known
-                .paths()
-                .get(name)
-                .filter(|it| it.stamp.bytes > self.wait_bytes && !self.pending.contains(name));
-            if let Some((version, entry)) = large.zip(self.catalog.entries.get(name)) {
-                self.draft.moved.insert(version.stamp.after_rename(), entry.content.clone());
+            if let Some(version) = self.known.paths().get(name)
+                && version.stamp.bytes > self.wait_bytes
+                && self.catalog.entries.contains_key(name)
+            {
+                let is_recorded = !self.pending.contains(name) && !self.draft.has(name);
+                self.draft.renamed.entry(version.stamp.inode).or_insert((name.clone(), version.stamp, is_recorded));
             }
             self.known.distrust(name);
             // Before the other paths, one of which may be its new name.
@@ -140,7 +139,7 @@ impl<H: Host> Cutter<H> {
         self.accept(name, &stat);
         if awaited_bytes > self.wait_bytes || is_busy {
             // A new file may take its old name at once, so its stored version moves with it until it has been read.
-            if let Some(content) = self.draft.moved.get(&stat.stamp.after_rename()).cloned() {
+            if let Some(content) = self.version_before_rename(name, &stat, &pin) {
                 let is_stored = self.host.keep(&content);
                 self.draft
                     .entries
@@ -158,8 +157,26 @@ impl<H: Host> Cutter<H> {
             _ => Reading::begin(self.host.reader(), pinned, previous, reuse)?,
         };
         reading.is_spooled = !previous.is_empty() || self.draft.torn.contains_key(name);
+        if let Some((_, hot)) = self.draft.torn.get(name) {
+            reading.refresh(self.host.reader(), hot)?;
+        }
         self.draft.pinned.insert(name.clone(), Examined { reading, is_continued });
         Ok(())
+    }
+
+    /// What the catalog has of this large file under another name.
+    fn version_before_rename(&self, name: &Name, stat: &Stat, pin: &PinOf<H>) -> Option<Content> {
+        let &(ref old_name, old, is_recorded) =
+            self.draft.renamed.get(&stat.stamp.inode).filter(|(old_name, ..)| old_name != name)?;
+        let content = &self.catalog.entries.get(old_name)?.content;
+        if old.after_rename() == stat.stamp.after_rename() && is_recorded {
+            return Some(content.clone());
+        }
+        // The beginning of a new version must not replace a complete one, and a new file can reuse an inode.
+        let may_replace = !self.catalog.entries.contains_key(name) || self.host.lag(old_name) != Lag::Nothing;
+        let first = content.chunks().first()?;
+        let is_same_file = may_replace && pin.read(0..first.bytes.into()).is_ok_and(|bytes| hash(&bytes) == first.hash);
+        (is_same_file && !self.catalog.torn.contains(old_name)).then(|| content.clone())
     }
 
     fn pin_when_written(&mut self, name: &Name, previous_bytes: u64) -> io::Result<(Stat, PinOf<H>)> {

@@ -134,7 +134,8 @@ impl<H: Host> Cutter<H> {
                 return !later.is_empty();
             }
             // If nothing else has changed, the instant is the one at which this file was pinned.
-            let is_alone = later.len() == 1 && later.contains(name) && self.draft.pinned.contains_key(name);
+            let is_read = self.draft.pinned.get(name).is_some_and(|file| file.reading.has_final_length());
+            let is_alone = is_read && later.len() == 1 && later.contains(name);
             !is_alone && name.ancestors().any(|it| later.contains(&it))
         };
         seen.filter(is_doubtful).cloned().collect()

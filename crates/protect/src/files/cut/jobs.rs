@@ -1,7 +1,7 @@
 //! Stores pending files beside the cuts. Each file is read at an instant of its own.
 
 use super::pending::Job;
-use super::reading::{self, CLEAN_READ_WAIT_MS, Reader, Reading, Reuse, is_torn};
+use super::reading::{self, CLEAN_READ_WAIT_MS, HotChunks, Reader, Reading, Reuse, is_torn};
 use crate::error::Result;
 use crate::files::entry::{Content, Entry};
 use std::io;
@@ -43,7 +43,7 @@ fn run_attempt<R: Reader>(reader: &mut R, jobs: Vec<Job>, attempt: Attempt) -> R
     let (mut results, mut opened, mut files) = (Vec::new(), Vec::new(), Vec::new());
     for job in jobs {
         let file = match attempt {
-            Attempt::Once => read_twice(reader, &job, job.is_changing, &mut spool),
+            Attempt::Once => read_twice(reader, &job, job.is_changing, &HotChunks::default(), &mut spool),
             Attempt::Repeated => read_until_clean(reader, &job, &mut spool),
             Attempt::Torn => read_first(reader, &job).map(Reading::accept_torn),
         };
@@ -63,13 +63,16 @@ fn run_attempt<R: Reader>(reader: &mut R, jobs: Vec<Job>, attempt: Attempt) -> R
 }
 
 fn read_until_clean<R: Reader>(reader: &mut R, job: &Job, spool: &mut R::Spool) -> io::Result<Reading<R::Pin>> {
-    let began_ms = reader.now_ms();
+    let (began_ms, mut hot) = (reader.now_ms(), HotChunks::default());
     loop {
         reader.suspend();
-        let file = read_twice(reader, job, true, spool);
+        let file = read_twice(reader, job, true, &hot, spool);
         reader.resume();
-        if !file.as_ref().is_err_and(is_torn) || reader.now_ms().abs_diff(began_ms) >= CLEAN_READ_WAIT_MS {
-            return file;
+        match file {
+            Err(error) if is_torn(&error) && reader.now_ms().abs_diff(began_ms) < CLEAN_READ_WAIT_MS => {
+                hot.note(&error)
+            }
+            file => return file,
         }
     }
 }
@@ -78,10 +81,12 @@ fn read_twice<R: Reader>(
     reader: &mut R,
     job: &Job,
     is_spooled: bool,
+    hot: &HotChunks,
     spool: &mut R::Spool,
 ) -> io::Result<Reading<R::Pin>> {
     let mut file = read_first(reader, job)?;
     file.is_spooled = is_spooled;
+    file.refresh(reader, hot)?;
     file.check(reader, spool)?;
     Ok(file)
 }

@@ -28,7 +28,7 @@ pub(crate) use reading::{Piece, Reader};
 pub(crate) use state::Cutter;
 
 use crate::error::Result;
-use crate::files::catalog::{Catalog, Change, Cut};
+use crate::files::catalog::{Catalog, Change, Cut, Loss};
 use crate::files::entry::{Kind, Stat};
 use crate::files::name::Name;
 use deletions::{Deletions, Seen};
@@ -86,7 +86,8 @@ impl<H: Host> Cutter<H> {
 
     /// Has the next cut record that a pending path was lost with its machine.
     pub fn add_lost(&mut self, name: Name) {
-        let mut marks = vec![Change::Lost(name.clone(), self.catalog.whole.as_ref().map(|whole| whole.time_ms))];
+        let whole_ms = self.catalog.whole.as_ref().map(|whole| whole.time_ms);
+        let mut marks = vec![Change::Lost(name.clone(), Loss { found_ms: self.host.reader().now_ms(), whole_ms })];
         marks.extend(self.catalog.torn.get(&name).cloned().map(Change::Torn));
         self.draft.flaws.insert(name, marks);
     }

@@ -1,7 +1,7 @@
 //! The files that no response waits for: those that upload in the background, and those that cannot be read.
 //! While there is one, the stored state is not whole.
 
-use crate::files::catalog::Catalog;
+use crate::files::catalog::{Catalog, Obstacle};
 use crate::files::entry::Content;
 use crate::files::name::Name;
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +22,7 @@ pub(crate) struct Job {
     pub(super) previous: Option<Content>,
     /// The file was written during its last read.
     pub(super) is_changing: bool,
-    /// The run was closing when the job began.
+    /// The run was closing when the job before it began, so any write since then is not the command's.
     pub(super) is_last: bool,
     id: u64,
 }
@@ -38,6 +38,8 @@ struct File {
     /// The first pass with a write after the start of that job.
     changed_in_pass: Option<u64>,
     is_changing: bool,
+    /// The run was closing when its last job began.
+    was_closing: bool,
     /// How often in a row it has had no clean read.
     failures: u64,
     rests_until_ms: u64,
@@ -111,6 +113,16 @@ impl Pending {
         self.contains(name) || self.unsettled.contains(name) || self.mapped.contains(name)
     }
 
+    pub fn obstacle(&self, name: &Name) -> Obstacle {
+        if self.troubles.contains_key(name) {
+            Obstacle::Operator
+        } else if self.is_busy(name) || self.unsettled.contains(name) || self.mapped.contains(name) {
+            Obstacle::Program
+        } else {
+            Obstacle::Upload
+        }
+    }
+
     /// Every path that [needs a mark](Self::needs_mark).
     pub fn names(&self) -> impl Iterator<Item = &Name> {
         let stored = self.mapped.union(&self.unsettled).filter(|name| !self.contains(name));
@@ -164,13 +176,14 @@ impl Pending {
                 name: name.clone(),
                 previous: catalog.entries.get(name).map(|entry| entry.content.clone()),
                 is_changing: self.files[name].is_changing,
-                is_last: is_closing,
+                is_last: self.files[name].was_closing,
                 id: self.jobs,
             });
         }
         for Job { name, id, .. } in &batch {
             let file = self.files.get_mut(name).expect("it was waiting");
             file.job = Some(*id);
+            file.was_closing = is_closing;
             file.deadline_ms = now_ms + DELAY_MS_MAX;
             self.waiting.remove(&(file.bytes, name.clone()));
         }

@@ -9,6 +9,7 @@ use crate::files::entry::{
 };
 use crate::files::name::Name;
 use highwater_base::planted::{Bug, active};
+use std::collections::VecDeque;
 use std::io::{self, ErrorKind};
 use std::ops::Range;
 
@@ -16,6 +17,7 @@ use std::ops::Range;
 const FILE_BYTES_MAX: u64 = 256 << 30;
 /// A file that has had no clean read for this long is busy.
 pub(super) const CLEAN_READ_WAIT_MS: u64 = 1_000;
+const HOT_CHUNKS_MAX: usize = 2;
 
 /// What a read does to the outside. A method that returns a [`Result`] waits out an outage.
 pub(crate) trait Reader {
@@ -66,7 +68,31 @@ struct Part<P> {
     range: Range<u64>,
     hash: Hash,
     check: Check,
+    /// The latest first read of a hot chunk. Hashing it would lengthen the time in which a write tears it.
+    latest: Option<Vec<u8>>,
     copy: Option<P>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("it changed during every read")]
+struct Torn {
+    offset: u64,
+}
+
+/// Where a file's last reads were torn. Those chunks are read right before and right after the instant, so a store
+/// that writes in one place, as into a preallocated log, has clean reads although it is busy.
+#[derive(Default)]
+pub(super) struct HotChunks(VecDeque<u64>);
+
+impl HotChunks {
+    pub fn note(&mut self, error: &io::Error) {
+        if let Some(Torn { offset }) = error.get_ref().and_then(|cause| cause.downcast_ref())
+            && !self.0.contains(offset)
+        {
+            self.0.push_front(*offset);
+            self.0.truncate(HOT_CHUNKS_MAX);
+        }
+    }
 }
 
 /// A file after its first read.
@@ -76,6 +102,7 @@ pub(super) struct Reading<P> {
     parts: Vec<Part<P>>,
     /// Continues the hash of the last part, unless that is a stored chunk.
     tail: Option<Box<blake3::Hasher>>,
+    is_followed: bool,
     /// Otherwise the upload is the second read, which suits a file that is written once.
     pub is_spooled: bool,
 }
@@ -100,7 +127,7 @@ pub(super) fn check_size(stat: &Stat) -> io::Result<()> {
 
 impl<P> Part<P> {
     fn new(range: Range<u64>, hash: Hash) -> Self {
-        Self { range, hash, check: Check::Due, copy: None }
+        Self { range, hash, check: Check::Due, latest: None, copy: None }
     }
 
     fn bytes(&self) -> u64 {
@@ -113,7 +140,11 @@ impl<P> Part<P> {
         if found == self.hash || self.check == Check::Waived || active(Bug::FilesAcceptTorn) {
             return Ok(found);
         }
-        Err(io::Error::new(ErrorKind::ResourceBusy, "it changed during every read"))
+        Err(self.torn())
+    }
+
+    fn torn(&self) -> io::Error {
+        io::Error::new(ErrorKind::ResourceBusy, Torn { offset: self.range.start })
     }
 }
 
@@ -138,7 +169,7 @@ impl<P: Pinned> Reading<P> {
                 part.check = Check::Skipped;
             }
         }
-        let mut reading = Self { stat, pin, parts, tail: None, is_spooled: false };
+        let mut reading = Self { stat, pin, parts, tail: None, is_followed: false, is_spooled: false };
         for range in unread {
             reading.tail = None;
             reading.hash_up_to(reader, range.end)?;
@@ -150,6 +181,11 @@ impl<P: Pinned> Reading<P> {
         self.pin.is_copy()
     }
 
+    /// Whether the length was taken after the first read, whose bytes may otherwise refer to a later end.
+    pub fn has_final_length(&self) -> bool {
+        self.is_copy() || self.is_followed
+    }
+
     /// Whether the first read may still hold for the file as it is now.
     pub fn can_follow(&self, (stat, pin): &(Stat, P)) -> bool {
         let (before, now) = (self.stat.stamp, stat.stamp);
@@ -159,7 +195,7 @@ impl<P: Pinned> Reading<P> {
     /// Adds what the file has gained to the first read. The second read finds any other change.
     pub fn follow(mut self, reader: &mut impl Reader<Pin = P>, (stat, pin): (Stat, P)) -> io::Result<Self> {
         check_size(&stat)?;
-        (self.stat, self.pin) = (stat, pin);
+        (self.stat, self.pin, self.is_followed) = (stat, pin, true);
         self.hash_up_to(reader, stat.stamp.bytes)?;
         Ok(self)
     }
@@ -182,18 +218,48 @@ impl<P: Pinned> Reading<P> {
         }
     }
 
+    /// Repeats the first read of the hot chunks.
+    pub fn refresh(&mut self, reader: &mut impl Reader<Pin = P>, hot: &HotChunks) -> io::Result<()> {
+        for part in self.parts.iter_mut().filter(|part| hot.0.contains(&part.range.start)) {
+            part.latest = Some(reader.read(&self.pin, part.range.clone())?);
+        }
+        // The length must hold after that read too.
+        let end = self.stat.stamp.bytes;
+        if !hot.0.is_empty() && reader.read(&self.pin, end..end + 1).is_ok() {
+            self.parts.iter_mut().for_each(|part| part.latest = None);
+        }
+        Ok(())
+    }
+
+    pub fn has_hot_chunks(&self) -> bool {
+        self.parts.iter().any(|part| part.latest.is_some())
+    }
+
     /// The second read, except for the chunks that are left to the upload.
     pub fn check<R: Reader<Pin = P>>(&mut self, reader: &mut R, spool: &mut R::Spool) -> io::Result<()> {
+        for part in &self.parts {
+            if let Some(latest) = &part.latest
+                && reader.read(&self.pin, part.range.clone())? != *latest
+            {
+                return Err(part.torn());
+            }
+        }
         for part in self.parts.iter_mut().filter(|part| part.check == Check::Due) {
-            let is_stored = reader.is_stored(part.hash);
-            if self.pin.is_copy() {
+            let bytes = if let Some(bytes) = part.latest.take() {
+                part.hash = hash(&bytes);
+                bytes
+            } else if self.pin.is_copy() {
                 part.check = Check::Passed;
-            } else if is_stored || self.is_spooled {
+                continue;
+            } else if self.is_spooled || reader.is_stored(part.hash) {
                 let bytes = reader.read(&self.pin, part.range.clone())?;
                 part.hash = part.compare(&bytes)?;
-                part.check = Check::Passed;
-                part.copy = if is_stored { None } else { reader.copy(spool, bytes) };
-            }
+                bytes
+            } else {
+                continue;
+            };
+            part.check = Check::Passed;
+            part.copy = if reader.is_stored(part.hash) { None } else { reader.copy(spool, bytes) };
         }
         Ok(())
     }

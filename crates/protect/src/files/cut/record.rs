@@ -2,7 +2,7 @@
 
 use super::host::Host;
 use super::state::Cutter;
-use crate::files::catalog::Change;
+use crate::files::catalog::{Change, Obstacle};
 use crate::files::entry::{Content, Entry, Kind};
 use crate::files::name::Name;
 use highwater_base::planted::{Bug, active};
@@ -50,6 +50,11 @@ impl<H: Host> Cutter<H> {
         let mut marks = Vec::new();
         for name in std::mem::take(&mut self.draft.marked).into_iter().filter(|name| !name.is_root()) {
             let is_marked = self.catalog.pending.contains(&name) && !entries.contains_key(&name);
+            let obstacle = self.pending.obstacle(&name);
+            let recorded = if is_marked { self.catalog.obstacle(&name) } else { Obstacle::Upload };
+            if self.pending.needs_mark(&name) && obstacle != recorded {
+                marks.push(Change::Waits(name.clone(), obstacle));
+            }
             match (self.pending.needs_mark(&name), is_marked) {
                 (true, false) if !active(Bug::FilesHidePending) => marks.push(Change::Pending(name)),
                 // The mark of a deleted file goes with its entry, because a row may name it until then.

@@ -5,7 +5,7 @@ use super::host::{Host, PinOf};
 use super::known::Known;
 use super::logs::Sweep;
 use super::pending::Pending;
-use super::reading::Reading;
+use super::reading::{HotChunks, Reading};
 use crate::files::catalog::{Catalog, Change};
 use crate::files::entry::{Content, Entry, Stamp};
 use crate::files::name::Name;
@@ -56,13 +56,15 @@ pub(super) struct Draft<P> {
     pub revisited: BTreeSet<Name>,
     /// The contents of files whose folder is gone. If that was renamed, they need not be read again.
     pub moved: BTreeMap<Stamp, Content>,
+    /// The large files that may have been renamed, by their inodes, and whether the catalog has that very version.
+    pub renamed: BTreeMap<u64, (Name, Stamp, bool)>,
     /// The current pass has found a path gone.
     pub has_missed: bool,
     /// How long it has waited for files that are empty, and for those that grow.
     pub emptied_ms: u64,
     pub followed_ms: u64,
-    /// When each file first had a torn read.
-    pub torn: BTreeMap<Name, u64>,
+    /// When each file first had a torn read, and where it has had the last ones.
+    pub torn: BTreeMap<Name, (u64, HotChunks)>,
     /// The passes need the program stopped, if `--files-pause` allows that.
     pub wants_pause: bool,
     /// What the current pass has read, or found gone.
@@ -84,6 +86,7 @@ impl<P> Default for Draft<P> {
             other: Vec::new(),
             revisited: BTreeSet::new(),
             moved: BTreeMap::new(),
+            renamed: BTreeMap::new(),
             has_missed: false,
             emptied_ms: 0,
             followed_ms: 0,

@@ -69,6 +69,8 @@ pub struct Status {
     pub incomplete: BTreeMap<String, String>,
     /// If a path is pending or incomplete, the time of the last whole state.
     pub whole_time_ms: Option<u64>,
+    /// The commands that bring that state back.
+    pub way_back: Option<String>,
 }
 
 /// What a command asks of a run, by creating a file. The run deletes that after its cut.

@@ -218,6 +218,10 @@ impl Cutting {
         }
         self.follow_retention();
         upkeep::expire_database(&mut self.cutter);
+        // The way back to the last whole state changes when that leaves the window.
+        if self.cutter.catalog.whole.is_some() || !self.cutter.catalog.lost.is_empty() {
+            self.cutter.host.report(&self.cutter.catalog, &self.cutter.pending);
+        }
         self.look_for_changes(RECHECKS_PER_CHORE);
         if self.logs_at.elapsed() >= self.log_interval() {
             self.logs_at = Instant::now();
@@ -306,6 +310,9 @@ impl Cutting {
         }
         self.follow_retention();
         self.store_the_rest()?;
+        if self.cutter.host.members.is_fenced() {
+            return Ok(());
+        }
         // The machine may be discarded next, and only its files can replace a lost chunk. An outage hides none.
         drop(upkeep::audit(&self.shared, &self.cutter.host.writer));
         Remote::of(&self.shared.url).audit_once(&self.shared.url);
@@ -325,8 +332,12 @@ impl Cutting {
         let barrier = self.shared.barrier.clone();
         let _awaited = barrier.begin_wait();
         self.step(true, true)?;
-        while (self.cutter.pending.uploads().len() > 0 || self.cutter.awaits_deletions()) && !barrier.has_ended() {
-            std::thread::park_timeout(COMMIT_POLL);
+        // A deletion waits for commits, which a fenced machine cannot send.
+        let may_delete = !self.cutter.host.members.is_fenced();
+        while (self.cutter.pending.uploads().len() > 0 || (may_delete && self.cutter.awaits_deletions()))
+            && !barrier.has_ended()
+        {
+            std::thread::park_timeout(if may_delete { COMMIT_POLL } else { IDLE_POLL });
             self.background.announce(&mut self.cutter);
             self.step(self.cutter.has_work(), true)?;
         }

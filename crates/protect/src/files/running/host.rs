@@ -132,7 +132,7 @@ impl Host for OsHost {
     }
 
     fn report(&mut self, catalog: &Catalog, pending: &Pending) {
-        let summary = Summary::of(catalog, pending, self.config.may_pause);
+        let summary = Summary::of(&self.shared.url, catalog, pending, self.config.may_pause);
         let is_protected = summary.condition.is_none();
         let before = self.shared.summary.locked().replace(summary);
         // Invariant 8: `db status` must know before a response passes.

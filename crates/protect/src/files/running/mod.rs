@@ -92,11 +92,16 @@ impl Running {
         self.shared.summary.locked().as_ref().map_or((0, 0), |summary| (summary.paths, summary.pending_count))
     }
 
+    pub fn has_pending(&self) -> bool {
+        self.counts().1 > 0
+    }
+
     /// Stores the last changes. Only then may the databases send their last commits.
     pub fn finish(&self, failure: Option<&Error>) -> Result<()> {
         let barrier = self.barrier();
-        // The next machine may not have claimed the catalog yet, and must get no file without its commits.
-        if failure.is_some_and(Error::is_fenced) {
+        // The next machine claims the catalog at once, unless it waits for pending files.
+        let is_fenced = failure.is_some_and(Error::is_fenced);
+        if is_fenced && !self.has_pending() {
             barrier.abandon();
             return Ok(());
         }
@@ -111,6 +116,11 @@ impl Running {
             if progress != barrier.progress() {
                 (progress, progressed_at) = (barrier.progress(), Instant::now());
             }
+        }
+        // The next machine reports what it lacks.
+        if is_fenced {
+            barrier.abandon();
+            return Ok(());
         }
         let result = self.result.get().cloned().unwrap_or_else(|| {
             let cause = self.condition().map(|it| format!(" ({})", it.message)).unwrap_or_default();

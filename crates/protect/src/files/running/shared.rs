@@ -25,6 +25,8 @@ pub(crate) trait Members: Send + Sync {
     fn all(&self) -> Vec<Arc<Database>>;
     /// No database joins during the call.
     fn while_unchanged(&self, action: &mut dyn FnMut());
+    /// Whether another machine has taken over.
+    fn is_fenced(&self) -> bool;
     /// Stops the program.
     fn fail(&self, error: Error);
 }
@@ -70,7 +72,7 @@ impl Shared {
     pub fn publish(&self) -> Option<Condition> {
         let mut folder = self.folder.locked();
         let condition = self.condition();
-        let Summary { paths, pending, pending_count, incomplete, whole_time_ms, .. } =
+        let Summary { paths, pending, pending_count, incomplete, whole_time_ms, way_back, .. } =
             self.summary.locked().clone().unwrap_or_default();
         let message = condition.as_ref().map(|condition| condition.message.clone());
         folder.publish(Status {
@@ -79,6 +81,7 @@ impl Shared {
             pending_count,
             incomplete,
             whole_time_ms,
+            way_back,
             condition: message,
             ..Status::default()
         });

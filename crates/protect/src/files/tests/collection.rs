@@ -158,7 +158,7 @@ fn the_last_whole_state_outlives_the_window_until_there_is_a_newer_one() {
     let whole = write_and_collect(10, None).load().unwrap().catalog;
     write_and_collect(20, Some(Change::Pending(name("large"))));
     let reader = write_and_collect(30, None);
-    assert_eq!(reader.load().unwrap().catalog.whole_time_ms(), Some(19));
+    assert_eq!(reader.load().unwrap().catalog.whole_time_ms(30), Some(19));
     let past = reader.load_at(19).unwrap().unwrap().catalog;
     assert_eq!((&past.entries, past.pending.len()), (&whole.entries, 0));
     assert_eq!(reader.contents(past.chunks().next().unwrap()).unwrap()[..], [10]);

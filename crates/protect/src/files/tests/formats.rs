@@ -1,7 +1,7 @@
 //! The stored formats.
 
 use super::program::name;
-use crate::files::catalog::{Change, Claim, Cut};
+use crate::files::catalog::{Change, Claim, Cut, Loss, Obstacle};
 use crate::files::entry::{Attributes, Chunk, Content, Entry, Stamp};
 use crate::files::format::{Frame, Image, Manifest, check_decoding, encode_cut};
 use crate::files::local::folder::Record;
@@ -59,7 +59,8 @@ fn frames_of_version_2_are_read_and_written_unchanged() {
     let compressed = entry(Content::Chunks([Chunk { id: [9; 16], hash: [7; 16], bytes: 300 }].into()));
     let changes = vec![
         Change::Torn(name("t")),
-        Change::Lost(name("l"), Some(11)),
+        Change::Lost(name("l"), Loss { found_ms: 13, whole_ms: Some(11) }),
+        Change::Waits(name("w"), Obstacle::Program),
         Change::DismissLosses,
         Change::WholeAt(12),
         Change::WholeEntry(name("c"), Some(compressed)),

@@ -4,7 +4,8 @@ use super::{noise, read, write};
 use crate::capture::directories::confirm;
 use crate::capture::gate::Gated;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::Running;
+use crate::capture::site::{CREATE, Running};
+use crate::content::stock_write;
 use crate::fixture::{signal, wait_for};
 use rustix::process::Signal;
 use std::fs;
@@ -35,13 +36,16 @@ fn place_with_store() -> Place {
     place
 }
 
+fn number_of(bytes: &[u8]) -> u64 {
+    u64::from_le_bytes(*bytes.first_chunk().expect("a stamp"))
+}
+
 /// The number of the store's last write. It fails if the store is torn.
 fn restored_number(place: &Place) -> u64 {
     assert!(matches!(place.run("db restore URL copy/").status, 0 | 6));
     let store = fs::read(place.path("copy/store")).expect("it is restored");
     fs::remove_dir_all(place.path("copy")).expect("it exists");
-    let stamps =
-        Vec::from_iter(store.chunks(1 << 20).map(|it| u64::from_le_bytes(*it.first_chunk().expect("a stamp"))));
+    let stamps = Vec::from_iter(store.chunks(1 << 20).map(number_of));
     assert!(stamps.iter().rev().is_sorted() && stamps[0] - stamps[stamps.len() - 1] <= 1, "{stamps:?}");
     stamps[0]
 }
@@ -109,4 +113,18 @@ time.sleep(1000)
     await_protection(&place);
     place.run("db restore URL copy/").ok();
     assert_eq!(read(&place, "copy/blocks.mdb").unwrap(), "two");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_deploy_gets_the_last_state_of_a_busy_store() {
+    let place = place_with_store();
+    let gated = run_python(&place, "", STORE);
+    stock_write(&place.path("data/app.db"), CREATE);
+    confirm(&gated);
+    await_verdict(&place, "files_busy");
+    let confirmed = number_of(&fs::read(place.path("data/store")).unwrap());
+    confirm(&gated);
+    place.run("protect URL new/ -- true").ok();
+    assert!(restored_number(&place) + 1 >= confirmed);
 }

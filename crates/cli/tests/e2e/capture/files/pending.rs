@@ -6,8 +6,11 @@ use crate::capture::gate::Gated;
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, ROWS, Running, insert};
 use crate::content::{stock, stock_write};
-use crate::fixture::wait_for;
+use crate::fixture::{signal, wait_for};
+use rustix::process::Signal;
 use std::fs;
+use std::fs::File;
+use std::io::Write as _;
 use std::sync::atomic::Ordering::SeqCst;
 
 fn start(place: &Place) -> Gated {
@@ -69,7 +72,27 @@ fn a_deploy_waits_for_the_upload_of_the_old_machine() {
     new.wait_for("still uploading merged");
     // The second line follows the time after which a silent machine counts as gone.
     wait_for("a long wait", || (new.log().matches("still uploading").count() == 2).then_some(()));
+    write(&place, "data/later", noise(2, 1 << 20));
+    confirm(&gated);
     place.link.holds_uploads.store(false, SeqCst);
     new.wait_for("highwater: capturing");
     assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_rotated_log_keeps_its_stored_part() {
+    let place = Place::new(Kind::Server);
+    let stored = "one\n".repeat(50_000);
+    write(&place, "data/app.log", &stored);
+    let gated = start(&place);
+    place.link.stalls_uploads.store(true, SeqCst);
+    signal(&gated.capture.process, Signal::STOP);
+    File::options().append(true).open(place.path("data/app.log")).unwrap().write_all(&noise(1, 1 << 20)).unwrap();
+    fs::rename(place.path("data/app.log"), place.path("data/app.log.1")).unwrap();
+    write(&place, "data/app.log", "two\n");
+    signal(&gated.capture.process, Signal::CONT);
+    confirm(&gated);
+    assert_eq!(place.run("db restore URL copy/").status, 6);
+    assert!(read(&place, "copy/app.log.1") == Some(stored));
 }

@@ -168,7 +168,7 @@ impl Host for World {
 
     fn report(&mut self, catalog: &Catalog, pending: &Pending) {
         self.advance();
-        self.is_protected = Summary::of(catalog, pending, self.setting.may_pause).condition.is_none();
+        self.is_protected = Summary::of("", catalog, pending, self.setting.may_pause).condition.is_none();
     }
 
     fn keep(&mut self, _: &Content) -> bool {

@@ -144,7 +144,7 @@ impl Captures {
         let began = Instant::now();
         while let Some(left) = DirectoryStream::REPORT_INTERVAL.checked_sub(began.elapsed()) {
             self.record_renames_for(left.min(HANDOVER_POLL));
-            if files.has_pending() {
+            if files.is_awaited() {
                 self.check_last_start(Duration::ZERO);
             }
         }
@@ -278,8 +278,8 @@ impl Members for Captures {
         action();
     }
 
-    fn is_fenced(&self) -> bool {
-        self.view().failure.is_some_and(|failure| failure.is_fenced())
+    fn has_successor(&self) -> bool {
+        self.view().failure == Some(Error::TakenOver)
     }
 
     fn fail(&self, error: Error) {

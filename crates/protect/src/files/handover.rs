@@ -1,7 +1,7 @@
-//! Lets a healthy old machine store its pending files before a new one claims the catalog.
+//! Lets a healthy old machine store its pending files before a new one fences it.
 //!
-//! The new machine first waits for the uploads under way, while the old one still serves. It then claims the databases,
-//! which stops the old program, and waits for whatever is pending after that.
+//! The new machine first waits for the uploads under way, while the old one still serves. If files are pending after
+//! that, it claims only the directory. The old machine then stops its program, and sends its last files and commits.
 
 use super::catalog::{Change, Obstacle};
 use super::name::Name;
@@ -18,7 +18,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(250);
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
-pub(super) struct Handover {
+pub(crate) struct Handover {
     /// It follows only the marks.
     replay: Replay,
     reported_at: Option<Instant>,
@@ -27,7 +27,7 @@ pub(super) struct Handover {
 impl Handover {
     /// Waits once for each upload that is under way now, so that later ones cannot keep a deploy from ending. `None` if
     /// the old machine is gone.
-    pub fn await_uploads(loaded: &Replay) -> Result<Option<Self>> {
+    pub(super) fn await_uploads(loaded: &Replay) -> Result<Option<Self>> {
         let mut handover = Self { replay: loaded.store.cuts_from(loaded.offset), reported_at: None };
         loaded.catalog.marks().for_each(|mark| handover.replay.catalog.change(mark));
         handover.read()?;
@@ -49,20 +49,21 @@ impl Handover {
         Ok(is_alive.then_some(handover))
     }
 
-    /// The old machine must have been told to stop, or this may never end.
-    pub fn await_last_cut(mut self) -> Result<()> {
+    /// `ask_to_stop` is called only if files are pending, and returns whether it has succeeded.
+    pub fn await_last_cut(mut self, ask_to_stop: impl FnOnce() -> bool) -> Result<()> {
+        const AWAITED: &[Obstacle] = &[Obstacle::Upload, Obstacle::Program];
         self.read()?;
+        let mut awaited = self.pending(AWAITED);
+        let is_stopping = !awaited.is_empty() && ask_to_stop();
         let mut heard_at = Instant::now();
-        loop {
-            let awaited = self.pending(&[Obstacle::Upload, Obstacle::Program]);
-            if awaited.is_empty() || heard_at.elapsed() >= SILENCE {
-                return Ok(());
-            }
+        while is_stopping && !awaited.is_empty() && heard_at.elapsed() < SILENCE {
             let changes = self.poll(&awaited)?;
             if !changes.is_empty() {
                 heard_at = Instant::now();
             }
+            awaited = self.pending(AWAITED);
         }
+        Ok(())
     }
 
     fn pending(&self, obstacles: &[Obstacle]) -> BTreeSet<Name> {

@@ -32,6 +32,7 @@ pub use format::check_decoding;
 pub use local::folder::Status;
 pub use stored::{Contents, Report, Revision, Stored, Takeover, is_catalog};
 
+pub(crate) use handover::Handover;
 pub(crate) use local::disk::Disk;
 pub(crate) use opening::{Opening, Remembered};
 pub(crate) use running::{Members, Membership, Running};

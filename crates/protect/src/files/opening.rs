@@ -2,6 +2,7 @@
 
 use super::barrier::Barrier;
 use super::catalog::{Catalog, Change};
+use super::cut::Inbox;
 use super::entry::Kind;
 use super::handover::Handover;
 use super::local::disk::{Disk, Scan, stat_of};
@@ -70,8 +71,8 @@ pub(crate) struct Opening {
     /// `None` if there is no catalog yet, or it cannot be read.
     replay: Option<Replay>,
     pub(super) origin: Origin,
-    /// Set while another machine may still be running.
-    handover: Option<Handover>,
+    /// What this start has restored before its claim.
+    downloaded: BTreeSet<Name>,
     is_damaged: bool,
     /// What an outage has left to compare later.
     scan: Option<Scan>,
@@ -101,7 +102,7 @@ impl Opening {
             index: remembered.index,
             replay: None,
             origin: Origin::First,
-            handover: None,
+            downloaded: BTreeSet::new(),
             is_damaged: false,
             scan: None,
             reconciled: Reconciled::default(),
@@ -189,11 +190,16 @@ impl Opening {
                 self.restore_ahead(plan)?;
             }
         }
-        // Any other directory has the pending files itself.
-        if let (Origin::Unknown | Origin::Outdated, Some(replay)) = (self.origin, &self.replay) {
-            self.handover = Handover::await_uploads(replay)?;
-        }
         Ok(successors)
+    }
+
+    /// `None` unless another machine may still be running.
+    pub fn await_uploads(&self) -> Result<Option<Handover>> {
+        match (self.origin, &self.replay) {
+            (Origin::Unknown | Origin::Outdated, Some(replay)) => Handover::await_uploads(replay),
+            // This directory has the pending files itself.
+            _ => Ok(None),
+        }
     }
 
     /// A new machine downloads while the old one still serves, and fences nothing if it cannot.
@@ -204,6 +210,7 @@ impl Opening {
         folder.record = Some(Record { writers: Vec::new(), ..self.record(catalog, store) });
         folder.save(false)?;
         self.origin = Origin::Outdated;
+        self.downloaded = plan.missing();
         let Reconciled { known, restored, .. } = plan.restore(&self.barrier.disk, store, catalog, &self.options)?;
         self.reconciled.restored = restored;
         let files = known.paths().iter().filter_map(|(name, it)| Some((name, it.stamp, catalog.entries.get(name)?)));
@@ -224,11 +231,6 @@ impl Opening {
 
     pub fn has_stored_files(&self) -> bool {
         self.replay.as_ref().is_some_and(|replay| !replay.catalog.entries.is_empty())
-    }
-
-    /// Follows the claim of the directory, which has the last writer stop its program.
-    pub fn await_last_cut(&mut self) -> Result<()> {
-        self.handover.take().map_or(Ok(()), Handover::await_last_cut)
     }
 
     /// Fences the last writer. Invariant 13: what that has confirmed until now is read afterwards.
@@ -291,11 +293,13 @@ impl Opening {
             }
             return Ok(());
         };
-        let survey = Survey::of(disk, &databases, catalog, &std::mem::take(&mut self.index), &self.options)?;
+        let (index, downloaded) = (std::mem::take(&mut self.index), std::mem::take(&mut self.downloaded));
+        let survey = Survey::of(disk, &databases, catalog, &index, &self.options)?;
         // The other machine may have changed a file since the check before the claim, and it is too late to refuse.
         let origin = if self.origin == Origin::Unknown { Origin::Torn { until_ms: u64::MAX } } else { self.origin };
         let is_empty = survey.findings.is_empty();
-        let plan = Plan::new(survey, origin, disk)?;
+        let mut plan = Plan::new(survey, origin, disk)?;
+        plan.discard(disk, move |name, stat| downloaded.contains(name) && index.is_unchanged(name, &stat.stamp));
         let mut folder = self.folder.locked();
         // A power loss may tear the files that are restored next, and the next start must then restore them again.
         if self.origin == Origin::Unknown {
@@ -317,6 +321,10 @@ impl Opening {
         reconciled.changes.extend(shadowed.cloned().map(Change::Remove));
         reconciled.changes.append(&mut self.reconciled.changes);
         self.reconciled = reconciled;
+        // The time of a download or a handover is no lag.
+        if matches!(self.origin, Origin::Unknown | Origin::Outdated) {
+            self.barrier.inbox(|inbox| *inbox = Inbox::new(now_ms()));
+        }
         self.record_run(!is_empty || !databases.is_empty())
     }
 

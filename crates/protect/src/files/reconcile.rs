@@ -74,6 +74,21 @@ impl Plan {
         self.actions.iter().filter(move |(_, action)| **action == wanted).map(|(name, _)| name)
     }
 
+    pub fn missing(&self) -> BTreeSet<Name> {
+        self.with(Action::Restore).cloned().collect()
+    }
+
+    /// Deletes the outdated files that this very start has downloaded. Setting those aside could fill the disk.
+    pub fn discard(&mut self, disk: &Disk, is_download: impl Fn(&Name, &Stat) -> bool) {
+        for (name, action) in self.actions.iter_mut().filter(|(_, action)| **action == Action::SetAside) {
+            let is_deleted =
+                is_download(name, &self.survey.scan.paths[name]) && fs::remove_file(disk.path(name)).is_ok();
+            if is_deleted {
+                *action = Action::Restore;
+            }
+        }
+    }
+
     /// Invariant 13: what stands in the way is moved, and never overwritten.
     pub fn set_aside(&self, disk: &Disk, folder: &Folder, catalog: &Catalog, databases: &BTreeSet<Name>) -> Result<()> {
         for path in &self.survey.scan.temporary {

@@ -6,19 +6,21 @@ use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
 use crate::files::{Disk, Opening, Remembered};
-use crate::member::Directory;
+use crate::member::{Database, Directory};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
 use crate::tree::Tree;
-use crate::tree::classify::has_stream;
+use crate::tree::classify::{CAPTURE_SUFFIX, has_stream};
 use crate::tree::files::OsFiles;
+use highwater_base::Lock as _;
 use highwater_sqlite::capture::{DirectoryStream, Started, WriterRecord, create_directories};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::BTreeSet;
 use std::fs::ReadDir;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Enough for the most databases, and for the gate.
@@ -44,6 +46,24 @@ pub(super) fn open(path: &Path, excluded: &[String]) -> Result<Tree<OsFiles>> {
         _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
     }
     Ok(Tree::new(OsFiles(Some(watcher)), root, excluded))
+}
+
+/// Ends the captures of the databases that another machine has deleted during this start. It removes those that were
+/// `absent` before. The others are set aside like any outdated file.
+fn drop_deleted(start: &Start<'_>, is_deleted: impl Fn(&Path) -> bool, absent: &BTreeSet<PathBuf>) -> Result<()> {
+    let is_gone = |it: &mut Arc<Database>| it.name.is_in_directory() && is_deleted(&it.name.file);
+    let deleted = Vec::from_iter(start.launcher.registry.databases.locked().extract_if(.., is_gone));
+    for database in deleted {
+        database.capture.finish()?;
+        let file = &database.name.file;
+        if absent.contains(file) {
+            let mut folder = file.clone().into_os_string();
+            folder.push(CAPTURE_SUFFIX);
+            let removed = std::fs::remove_file(file).and_then(|()| std::fs::remove_dir_all(folder));
+            removed.map_err(Error::io(format!("cannot remove the deleted database {}", file.display())))?;
+        }
+    }
+    Ok(())
 }
 
 /// The start of a directory.
@@ -104,6 +124,9 @@ impl DirectoryStart<'_> {
         vacated::leave_out_renamed(&mut files, &record.renamed, directory, self.tree, start.launcher)?;
         let chosen = self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local));
         let successors = chosen.transpose()?.unwrap_or_default();
+        if let Some(opening) = self.files {
+            *start.handover.locked() = opening.await_uploads()?;
+        }
         // A first upload needs the server, so new databases join as if the program had just created them.
         if !is_listed && start.config.gate.max_wait.is_some() {
             self.tree.revisited.extend(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)));
@@ -114,6 +137,7 @@ impl DirectoryStart<'_> {
         for it in &mut planned {
             it.is_successor = successors.contains(&it.name.file);
         }
+        let absent = BTreeSet::from_iter(files.into_iter().filter(|file| !file.exists()));
         start.start_all(planned)?;
 
         if !start.databases().iter().any(|database| database.name.is_in_directory())
@@ -131,6 +155,9 @@ impl DirectoryStart<'_> {
             self.claim(&stream, &record, &displaced)?;
         }
         if let Some(opening) = self.files {
+            if !start.config.options.adopt {
+                drop_deleted(start, |file| opening.is_deleted(file) && !successors.contains(file), &absent)?;
+            }
             let mut databases = start.databases();
             databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
             opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect())?;
@@ -180,7 +207,7 @@ impl DirectoryStart<'_> {
             if is_abandoned { stream.claim() } else { Err(error) }
         };
         match ownership.enter().and_then(|()| Ok(stream.claim().or_else(claim_again)?)) {
-            Ok(()) => self.files.as_mut().map_or(Ok(()), Opening::await_last_cut)?,
+            Ok(()) => {}
             Err(error @ (Error::WrongDeployment(_) | Error::Usage(_))) => return Err(error),
             Err(error) => log!("warning: another machine with this directory may not notice this start: {error}"),
         }

@@ -14,7 +14,7 @@ pub(crate) use checks::{Checked, check};
 
 use crate::config::{Catalog, Config};
 use crate::error::{Error, Result};
-use crate::files::Opening;
+use crate::files::{Handover, Opening};
 use crate::member::{Database, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
 use crate::tree::Tree;
@@ -26,7 +26,7 @@ use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, awaits_first_upload};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Each start may restore a database, with its own buffers and connections.
 const WORKING_MAX: usize = 16;
@@ -58,6 +58,7 @@ struct Start<'a> {
     launcher: &'a Launcher,
     ownerships: &'a [Arc<Ownership>],
     entered: OnceLock<Result<()>>,
+    handover: Mutex<Option<Handover>>,
 }
 
 /// After an error, the caller finishes the databases that have started.
@@ -68,7 +69,14 @@ pub(crate) fn run(
     checked: Checked,
 ) -> Result<Ready> {
     let Checked { named, directory, mut tree, ownerships } = checked;
-    let start = Start { config, catalog, launcher, ownerships: &ownerships, entered: OnceLock::new() };
+    let start = Start {
+        config,
+        catalog,
+        launcher,
+        ownerships: &ownerships,
+        entered: OnceLock::new(),
+        handover: Mutex::default(),
+    };
     let planned = named.into_iter().map(|name| start.plan_named(name)).collect::<Result<_>>()?;
     let mut stream = None;
     let mut files = None;
@@ -123,7 +131,18 @@ impl Start<'_> {
 
     /// Records this start at its URLs, once. A start that is refused must not mark them.
     fn enter(&self) -> Result<()> {
-        self.entered.get_or_init(|| self.ownerships.iter().try_for_each(|it| it.enter_at_start())).clone()
+        let enter =
+            || self.ownerships.iter().try_for_each(|it| it.enter_at_start()).and_then(|()| self.await_handover());
+        self.entered.get_or_init(enter).clone()
+    }
+
+    /// Precedes the claim of any database, so that the old machine can send the commits that belong to its last files.
+    fn await_handover(&self) -> Result<()> {
+        let Some(handover) = self.handover.locked().take() else { return Ok(()) };
+        let ownership = &self.ownerships[0];
+        let claim = || DirectoryStream::new(&ownership.url, &self.config.options)?.claim();
+        // The start repeats both, and reports a failure then.
+        handover.await_last_cut(|| ownership.enter().is_ok() && claim().is_ok())
     }
 
     /// No stream is claimed unless every start can go ahead. A refused one would fence the machine that runs them.

@@ -92,6 +92,11 @@ impl<H: Host> Cutter<H> {
         self.draft.flaws.insert(name, marks);
     }
 
+    /// Has the next cut end the mark that keeps a new machine waiting.
+    pub fn end_handover(&mut self) {
+        self.draft.marked.extend(self.pending.held.take());
+    }
+
     /// Notes which files a process can write through a mapping.
     pub fn set_mapped(&mut self, mapped: BTreeSet<Name>) {
         for name in &mapped ^ &self.pending.mapped {

@@ -69,6 +69,8 @@ pub(crate) struct Pending {
     pub unsettled: BTreeSet<Name>,
     /// A process can write these through a mapping, which causes no event.
     pub mapped: BTreeSet<Name>,
+    /// During a handover this path keeps its mark, so that the new machine also waits for the last commits.
+    pub held: Option<Name>,
 }
 
 impl Pending {
@@ -110,11 +112,14 @@ impl Pending {
 
     /// Whether the catalog must mark the path as pending.
     pub fn needs_mark(&self, name: &Name) -> bool {
-        self.contains(name) || self.unsettled.contains(name) || self.mapped.contains(name)
+        self.contains(name)
+            || self.unsettled.contains(name)
+            || self.mapped.contains(name)
+            || self.held.as_ref() == Some(name)
     }
 
     pub fn obstacle(&self, name: &Name) -> Obstacle {
-        if self.troubles.contains_key(name) {
+        if self.troubles.contains_key(name) && self.held.as_ref() != Some(name) {
             Obstacle::Operator
         } else if self.is_busy(name) || self.unsettled.contains(name) || self.mapped.contains(name) {
             Obstacle::Program
@@ -123,7 +128,12 @@ impl Pending {
         }
     }
 
-    /// Every path that [needs a mark](Self::needs_mark).
+    /// A path that a new machine waits for.
+    pub fn first_awaited(&self) -> Option<&Name> {
+        self.held.as_ref().or_else(|| self.names().find(|name| self.obstacle(name) != Obstacle::Operator))
+    }
+
+    /// Every path whose contents may not be stored.
     pub fn names(&self) -> impl Iterator<Item = &Name> {
         let stored = self.mapped.union(&self.unsettled).filter(|name| !self.contains(name));
         self.troubles.keys().chain(stored).chain(self.files.keys())

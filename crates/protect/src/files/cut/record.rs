@@ -71,7 +71,9 @@ impl<H: Host> Cutter<H> {
                 self.undo_time_ms = self.undo_time_ms.or(large_since);
             }
             // The removal would end its mark.
-            marks.extend(self.pending.unsettled.get(&name).cloned().map(Change::Pending));
+            if self.pending.needs_mark(&name) {
+                marks.push(Change::Pending(name.clone()));
+            }
             changes.push(Change::Remove(name));
         }
         changes.extend(marks);

@@ -53,15 +53,12 @@ impl Background {
         if self.running.is_empty() || self.progress.0 != done_bytes {
             self.progress = (done_bytes, now);
         }
-        if cutter.pending.names().next().is_none() {
+        if cutter.pending.first_awaited().is_none() {
             self.announced_at = now;
         } else if self.announced_at.elapsed() >= ANNOUNCE_INTERVAL && self.progress.1.elapsed() < STALL {
             self.announced_at = now;
             let mut names = cutter.pending.oldest_uploads(ANNOUNCED_NAMES_MAX);
-            // Busy and mapped files follow once the program has stopped.
-            if cutter.host.members.is_fenced() {
-                names.extend(cutter.pending.names().next().cloned());
-            }
+            names.extend(cutter.pending.held.clone());
             for name in names {
                 cutter.add_change(Change::Pending(name));
             }

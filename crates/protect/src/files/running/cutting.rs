@@ -143,6 +143,7 @@ impl Cutting {
                 self.do_chores()?;
             }
             self.serve_requests()?;
+            self.notice_successor();
             self.background.announce(&mut self.cutter);
             let scan = self.shared.mappings.locked().take();
             if let Some(found) = scan {
@@ -302,6 +303,7 @@ impl Cutting {
     }
 
     fn close(&mut self) -> Result<()> {
+        self.notice_successor();
         self.recheck_from = Name::root();
         self.look_for_changes(usize::MAX);
         self.cutter.begin_closing();
@@ -309,10 +311,10 @@ impl Cutting {
             mappings::follow(&mut self.cutter, &mappings::scan());
         }
         self.follow_retention();
-        self.store_the_rest()?;
-        if self.cutter.host.members.is_fenced() {
-            return Ok(());
+        if self.cutter.host.members.has_successor() {
+            return self.hand_over();
         }
+        self.store_the_rest()?;
         // The machine may be discarded next, and only its files can replace a lost chunk. An outage hides none.
         drop(upkeep::audit(&self.shared, &self.cutter.host.writer));
         Remote::of(&self.shared.url).audit_once(&self.shared.url);
@@ -328,16 +330,42 @@ impl Cutting {
         Ok(())
     }
 
+    fn notice_successor(&mut self) {
+        if self.cutter.host.members.has_successor() {
+            self.cutter.pending.held = self.cutter.pending.first_awaited().cloned();
+        }
+    }
+
+    /// Stores the last files, commits and deletions for a new machine. If the commits cannot be sent, a mark stays.
+    fn hand_over(&mut self) -> Result<()> {
+        let barrier = self.shared.barrier.clone();
+        let _awaited = barrier.begin_wait();
+        self.step(true, true)?;
+        let mut uploaded_at = Instant::now();
+        while uploaded_at.elapsed() < self.shared.options.timeout && !barrier.has_ended() {
+            let mut unsent = self.cutter.host.members.all();
+            unsent.retain(|it| it.capture.acknowledged_commit() < it.capture.logged_commit());
+            if self.cutter.pending.uploads().len() > 0 {
+                uploaded_at = Instant::now();
+            } else if unsent.is_empty() && !self.cutter.awaits_deletions() {
+                self.cutter.end_handover();
+                return self.step(true, true);
+            } else if unsent.iter().any(|it| it.stop_reason().is_some()) {
+                break;
+            }
+            std::thread::park_timeout(IDLE_POLL);
+            self.background.announce(&mut self.cutter);
+            self.step(self.cutter.has_work(), true)?;
+        }
+        Ok(())
+    }
+
     fn store_the_rest(&mut self) -> Result<()> {
         let barrier = self.shared.barrier.clone();
         let _awaited = barrier.begin_wait();
         self.step(true, true)?;
-        // A deletion waits for commits, which a fenced machine cannot send.
-        let may_delete = !self.cutter.host.members.is_fenced();
-        while (self.cutter.pending.uploads().len() > 0 || (may_delete && self.cutter.awaits_deletions()))
-            && !barrier.has_ended()
-        {
-            std::thread::park_timeout(if may_delete { COMMIT_POLL } else { IDLE_POLL });
+        while (self.cutter.pending.uploads().len() > 0 || self.cutter.awaits_deletions()) && !barrier.has_ended() {
+            std::thread::park_timeout(COMMIT_POLL);
             self.background.announce(&mut self.cutter);
             self.step(self.cutter.has_work(), true)?;
         }

@@ -92,16 +92,17 @@ impl Running {
         self.shared.summary.locked().as_ref().map_or((0, 0), |summary| (summary.paths, summary.pending_count))
     }
 
-    pub fn has_pending(&self) -> bool {
-        self.counts().1 > 0
+    /// Whether a new machine would wait for pending files.
+    pub fn is_awaited(&self) -> bool {
+        self.shared.summary.locked().as_ref().is_some_and(|summary| summary.is_awaited)
     }
 
     /// Stores the last changes. Only then may the databases send their last commits.
     pub fn finish(&self, failure: Option<&Error>) -> Result<()> {
         let barrier = self.barrier();
-        // The next machine claims the catalog at once, unless it waits for pending files.
+        // The next machine must get no file without its commits, which can be sent only if it waits.
         let is_fenced = failure.is_some_and(Error::is_fenced);
-        if is_fenced && !self.has_pending() {
+        if is_fenced && !(failure == Some(&Error::TakenOver) && self.is_awaited()) {
             barrier.abandon();
             return Ok(());
         }

@@ -25,8 +25,8 @@ pub(crate) trait Members: Send + Sync {
     fn all(&self) -> Vec<Arc<Database>>;
     /// No database joins during the call.
     fn while_unchanged(&self, action: &mut dyn FnMut());
-    /// Whether another machine has taken over.
-    fn is_fenced(&self) -> bool;
+    /// Whether another machine has claimed the directory. It may not have claimed the databases yet.
+    fn has_successor(&self) -> bool;
     /// Stops the program.
     fn fail(&self, error: Error);
 }

@@ -4,7 +4,7 @@ use super::{noise, read, write};
 use crate::capture::directories::confirm;
 use crate::capture::gate::Gated;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, Running};
+use crate::capture::site::{CREATE, ROWS, Running, insert};
 use crate::content::stock_write;
 use crate::fixture::{signal, wait_for};
 use rustix::process::Signal;
@@ -88,6 +88,32 @@ fn a_pause_gives_clean_reads_and_a_kill_leaves_no_process_stopped() {
         signal(&gated.capture.process, Signal::KILL);
         wait_for("the program to continue", || (!is_stopped()).then_some(()));
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_deploy_gets_the_commits_and_deletions_that_belong_to_the_last_files() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/mapped", "old");
+    write(&place, "data/pid", "1");
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let program = format!(
+        "
+import mmap, os, signal, sqlite3
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+mapped = mmap.mmap(os.open('data/mapped', os.O_RDWR), 0)
+signal.sigwait([signal.SIGTERM])
+sqlite3.connect('data/app.db').executescript('''{}''')
+mapped[:] = b'new'
+os.remove('data/pid')
+",
+        insert(2)
+    );
+    let _gated = run_python(&place, "", &program);
+    await_verdict(&place, "files_mapped");
+    assert_eq!(place.sql("URL new/", "new/app.db", ROWS).ok(), "1,2\n");
+    assert_eq!((read(&place, "new/mapped").as_deref(), read(&place, "new/pid")), (Some("new"), None));
+    assert!(!place.path("new/.highwater/lost").exists());
 }
 
 #[test]

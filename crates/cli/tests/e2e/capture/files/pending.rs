@@ -66,16 +66,20 @@ fn a_lost_upload_is_reported_with_the_way_back_until_it_is_dismissed() {
 fn a_deploy_waits_for_the_upload_of_the_old_machine() {
     let place = Place::new(Kind::Server);
     let gated = start(&place);
+    stock_write(&place.path("data/tenant.db"), CREATE);
+    confirm(&gated);
     place.link.holds_uploads.store(true, SeqCst);
     compact(&place, &gated);
     let mut new = Running::spawn(&mut place.command("protect URL new/"));
     new.wait_for("still uploading merged");
     // The second line follows the time after which a silent machine counts as gone.
     wait_for("a long wait", || (new.log().matches("still uploading").count() == 2).then_some(()));
+    fs::remove_file(place.path("data/tenant.db")).unwrap();
     write(&place, "data/later", noise(2, 1 << 20));
     confirm(&gated);
     place.link.holds_uploads.store(false, SeqCst);
     new.wait_for("highwater: capturing");
+    assert!(!place.path("new/tenant.db").exists());
     assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
 }
 

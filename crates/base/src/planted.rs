@@ -196,7 +196,7 @@ pub enum Bug {
     FilesCutOnce,
     /// A cut stores a file that has just been emptied.
     FilesStoreEmptied,
-    /// A cut opens a file again to upload it.
+    /// A cut opens a file again to upload it, and stores whatever it then reads.
     FilesSkipPin,
     /// A cut's commits are sent before its files.
     FilesSendCommitsFirst,
@@ -218,10 +218,6 @@ pub enum Bug {
     FilesCollectLateCuts,
     /// An upload relies on a chunk that a collection has dropped.
     FilesReuseCollected,
-    /// A file is stored although its two reads differ.
-    FilesAcceptTorn,
-    /// A cut ends although the files of its last pass have changed again.
-    FilesCutAnyInstant,
 }
 
 #[cfg(feature = "planted")]

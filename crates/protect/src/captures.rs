@@ -144,8 +144,13 @@ impl Captures {
         let began = Instant::now();
         while let Some(left) = DirectoryStream::REPORT_INTERVAL.checked_sub(began.elapsed()) {
             self.record_renames_for(left.min(HANDOVER_POLL));
-            if files.is_awaited() {
-                self.check_last_start(Duration::ZERO);
+            if let Some(id) = files.handover_id()
+                && self.ownerships[0].last_record().is_some_and(|record| record.handover == Some(id))
+            {
+                log!("another machine is starting, and waits for this one's last files");
+                files.begin_handover();
+                // Not as a failure, so that the databases are followed until the program has ended.
+                (self.driver.locked().host.stop_program)();
             }
         }
     }
@@ -276,10 +281,6 @@ impl Members for Captures {
     fn while_unchanged(&self, action: &mut dyn FnMut()) {
         let _driver = self.driver.locked();
         action();
-    }
-
-    fn has_successor(&self) -> bool {
-        self.view().failure == Some(Error::TakenOver)
     }
 
     fn fail(&self, error: Error) {

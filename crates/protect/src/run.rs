@@ -169,7 +169,8 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
     let databases = captures.close();
     let failure = captures.view().failure;
     let was_stopped = status.is_none() && !config.command.is_empty();
-    assert!(failure.is_some() || !was_stopped, "the program is stopped only for a reason");
+    let handover = || captures.files.as_ref().filter(|files| files.has_successor());
+    assert!(failure.is_some() || handover().is_some() || !was_stopped, "the program is stopped only for a reason");
     if databases.is_empty() && failure.is_none() && captures.files.is_none() {
         log!("{} has no database, so nothing was replicated; check its path", config.path.display());
     }
@@ -178,7 +179,14 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
     let mut ending = Ending { status, ..report(&databases, results) };
     ending.errors.splice(..0, unsent_files);
     // The last commits may have been the first to need a claim.
-    let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
+    let mut reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
+    if let Some(files) = handover() {
+        // Otherwise a mark stays, and the new machine reports that its state is not whole.
+        if reason.is_none() && ending.errors.is_empty() {
+            ending.errors.extend(files.end_handover().err());
+        }
+        ending.errors.extend(reason.replace(Error::TakenOver).filter(|it| !ending.errors.contains(it)));
+    }
     ending.stop_reason = reason.filter(|reason| !ending.errors.contains(reason));
     captures.record_transfers();
     if !ending.is_fenced()
@@ -187,7 +195,7 @@ fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
         log!("warning: the next start restores the old names of renamed databases: {error}");
     }
     if ending.is_fenced() {
-        ending.last_host = captures.ownerships[0].last_host();
+        ending.last_host = captures.ownerships[0].last_record().and_then(|record| record.host);
     }
     ending
 }

@@ -8,7 +8,7 @@ use crate::output;
 use anyhow::Result;
 use highwater_api::databases::{Database, Point};
 use highwater_client::Nodes;
-use highwater_client::code::Code;
+use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::{Deadline, DirectoryStream, Options};
 use serde_json::json;
 use std::sync::OnceLock;
@@ -63,7 +63,10 @@ pub(super) fn is_catalog(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
         return Ok(true);
     }
     match highwater_protect::files::is_catalog(url, &Options { nodes: nodes.cloned(), ..Options::default() }) {
-        Err(error) if error.is_outage() => Err(exit::with(Status::Later, error.to_string())),
+        // A proxy that has lost its server must not make a directory look like one database.
+        Err(error) if error.is_outage() || error.kind() == Code::NoServerIdentity => {
+            Err(exit::with(Status::Later, error.to_string()))
+        }
         Ok(true) => {
             KNOWN.get_or_init(|| url.to_owned());
             Ok(true)

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies one start of `protect`, or one command that writes.
 pub(crate) type WriterId = u64;
+pub(crate) type HandoverId = (WriterId, u64);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Change {
@@ -98,6 +99,11 @@ pub(crate) struct Whole {
 }
 
 impl Cut {
+    /// For changes that no running program has made.
+    pub fn at(time_ms: u64, changes: Vec<Change>) -> Self {
+        Self { since_ms: time_ms, time_ms, stored_ms: time_ms, changes }
+    }
+
     pub fn chunk_ids(&self) -> impl Iterator<Item = ChunkId> {
         let entries =
             self.changes.iter().filter_map(|it| if let Change::Put(_, entry) = it { Some(entry) } else { None });
@@ -194,6 +200,11 @@ impl Catalog {
     pub fn whole_time_ms(&self, now_ms: u64) -> Option<u64> {
         let losses = self.lost.values().filter(|loss| self.is_in_window(loss.found_ms, now_ms));
         self.whole.as_ref().map(|whole| whole.time_ms).or_else(|| losses.filter_map(|loss| loss.whole_ms).max())
+    }
+
+    /// Identifies the run and its current spell of pending files, so that a stale request stops no program.
+    pub fn handover_id(&self) -> HandoverId {
+        (self.claim.writer, self.whole.as_ref().map_or(0, |whole| whole.time_ms))
     }
 
     pub fn is_in_window(&self, time_ms: u64, now_ms: u64) -> bool {

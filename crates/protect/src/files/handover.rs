@@ -1,9 +1,9 @@
 //! Lets a healthy old machine store its pending files before a new one fences it.
 //!
 //! The new machine first waits for the uploads under way, while the old one still serves. If files are pending after
-//! that, it claims only the directory. The old machine then stops its program, and sends its last files and commits.
+//! that, it asks the old machine to stop. Nothing is claimed until that ordinary stop has sent everything.
 
-use super::catalog::{Change, Obstacle};
+use super::catalog::{Catalog, Change, HandoverId, Obstacle};
 use super::name::Name;
 use super::store::reader::{Replay, is_damage};
 use crate::error::Result;
@@ -29,6 +29,9 @@ impl Handover {
     /// the old machine is gone.
     pub(super) fn await_uploads(loaded: &Replay) -> Result<Option<Self>> {
         let mut handover = Self { replay: loaded.store.cuts_from(loaded.offset), reported_at: None };
+        let Catalog { claim, cuts, time_ms, .. } = loaded.catalog;
+        handover.replay.catalog =
+            Catalog { claim, cuts, time_ms, whole: loaded.catalog.whole.clone(), ..Catalog::default() };
         loaded.catalog.marks().for_each(|mark| handover.replay.catalog.change(mark));
         handover.read()?;
         let mut awaited = handover.pending(&[Obstacle::Upload]);
@@ -50,11 +53,11 @@ impl Handover {
     }
 
     /// `ask_to_stop` is called only if files are pending, and returns whether it has succeeded.
-    pub fn await_last_cut(mut self, ask_to_stop: impl FnOnce() -> bool) -> Result<()> {
+    pub fn await_last_cut(mut self, ask_to_stop: impl FnOnce(HandoverId) -> bool) -> Result<()> {
         const AWAITED: &[Obstacle] = &[Obstacle::Upload, Obstacle::Program];
         self.read()?;
         let mut awaited = self.pending(AWAITED);
-        let is_stopping = !awaited.is_empty() && ask_to_stop();
+        let is_stopping = !awaited.is_empty() && ask_to_stop(self.replay.catalog.handover_id());
         let mut heard_at = Instant::now();
         while is_stopping && !awaited.is_empty() && heard_at.elapsed() < SILENCE {
             let changes = self.poll(&awaited)?;

@@ -309,7 +309,7 @@ impl Stored {
             Change::Lost(name, loss) => Some(Change::Lost(name, Loss { whole_ms: None, ..loss })),
             change => Some(change),
         });
-        writer.append(&[cut_of(changes.collect())])
+        writer.append(&[Cut::at(now_ms(), changes.collect())])
     }
 
     /// What takes this state back to `past`. The databases that were `created_later` count as deleted.
@@ -376,7 +376,7 @@ impl Takeover {
         };
         let deleted =
             past.catalog.entries.into_iter().filter(|(name, _)| !now.has(name) && !name.ancestors().any(is_taken));
-        let cut = cut_of(deleted.map(|(name, entry)| Change::Put(name, entry)).collect());
+        let cut = Cut::at(now_ms(), deleted.map(|(name, entry)| Change::Put(name, entry)).collect());
         if !cut.changes.is_empty() {
             self.writer.append(std::slice::from_ref(&cut))?;
             self.current.catalog.apply(&cut);
@@ -396,7 +396,7 @@ impl Takeover {
         changes.push(Change::DismissLosses);
         changes
             .extend(marks.iter().filter(|it| !matches!(it, Change::Pending(name) if has_later_version(name))).cloned());
-        self.writer.append(&[cut_of(changes)])?;
+        self.writer.append(&[Cut::at(now_ms(), changes)])?;
         Ok(count)
     }
 }
@@ -417,9 +417,4 @@ fn while_syncing<T>(root: &Path, download: impl FnOnce() -> Result<T, Error>) ->
         syncing.join().expect("a sync does not panic").map_err(Error::io(format!("cannot sync {}", root.display())))?;
         result
     })
-}
-
-fn cut_of(changes: Vec<Change>) -> Cut {
-    let time_ms = now_ms();
-    Cut { since_ms: time_ms, time_ms, stored_ms: time_ms, changes }
 }

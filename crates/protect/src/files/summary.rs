@@ -1,6 +1,6 @@
 //! Describes the files after a cut, for the verdict and the status.
 
-use crate::files::catalog::Catalog;
+use crate::files::catalog::{Catalog, HandoverId};
 use crate::files::cut::Pending;
 use crate::files::losses;
 use crate::files::name::Name;
@@ -16,7 +16,8 @@ pub(super) struct Summary {
     pub paths: u64,
     pub pending: Vec<String>,
     pub pending_count: u64,
-    pub is_awaited: bool,
+    /// Set if a new machine would wait for pending files.
+    pub handover_id: Option<HandoverId>,
     pub incomplete: BTreeMap<String, String>,
     pub whole_time_ms: Option<u64>,
     pub way_back: Option<String>,
@@ -32,7 +33,7 @@ impl Summary {
             paths: catalog.entries.len() as u64,
             pending: pending.names().take(NAMES_MAX).map(Name::to_string).collect(),
             pending_count: pending.names().count() as u64,
-            is_awaited: pending.first_awaited().is_some(),
+            handover_id: pending.first_awaited().map(|_| catalog.handover_id()),
             incomplete: losses::describe_all(catalog).take(NAMES_MAX).collect(),
             whole_time_ms: catalog.whole_time_ms(now_ms()),
             way_back: losses::way_back(url, catalog),

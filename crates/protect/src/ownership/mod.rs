@@ -322,8 +322,8 @@ impl Ownership {
         if record == before { Ok(()) } else { Ok(stream.write(&record)?) }
     }
 
-    /// The host of the last start, which may have fenced this one.
-    pub fn last_host(&self) -> Option<String> {
-        self.quick_stream().ok()?.read().ok()?.host
+    /// What the last start has recorded, which may be another machine's.
+    pub fn last_record(&self) -> Option<WriterRecord> {
+        self.quick_stream().ok()?.read().ok()
     }
 }

@@ -140,9 +140,9 @@ impl Start<'_> {
     fn await_handover(&self) -> Result<()> {
         let Some(handover) = self.handover.locked().take() else { return Ok(()) };
         let ownership = &self.ownerships[0];
-        let claim = || DirectoryStream::new(&ownership.url, &self.config.options)?.claim();
-        // The start repeats both, and reports a failure then.
-        handover.await_last_cut(|| ownership.enter().is_ok() && claim().is_ok())
+        let ask = |id| ownership.update_record(self.config.options.timeout, |record| record.handover = Some(id));
+        // After a failure, the start reports the files that it lacks.
+        handover.await_last_cut(|id| ownership.enter().and_then(|()| ask(id)).is_ok())
     }
 
     /// No stream is claimed unless every start can go ahead. A refused one would fence the machine that runs them.

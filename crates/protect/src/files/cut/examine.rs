@@ -13,8 +13,12 @@ use std::io::{self, ErrorKind};
 
 /// The catalog is held in memory, and a server's stream has at most 524,288 chunks.
 pub(crate) const PATHS_MAX: usize = 500_000;
-/// Each takes a descriptor, or a little memory. A cut with more uploads those, and continues.
-const PINNED_MAX: usize = 256;
+/// A pinned file takes a descriptor, or memory for its copy. A cut with more uploads those, and continues.
+const OPEN_FILES_MAX: usize = 224;
+const COPIES_MAX: usize = 4_096;
+const COPIED_BYTES_MAX: u64 = 16 << 20;
+/// Those limits are checked whenever this many more files are pinned.
+const PINNED_STEP: usize = 32;
 /// How long one cut waits for files that have just become empty.
 const EMPTY_WAIT_MS: u64 = 250;
 const EMPTY_POLL_MS: u64 = 5;
@@ -52,6 +56,7 @@ impl<H: Host> Cutter<H> {
             }
         }
         while let Some(name) = unread.pop_first() {
+            let steps = self.draft.pinned.len() / PINNED_STEP;
             match self.examine_one(&name, &mut unread) {
                 Ok(()) => {}
                 // It has changed again, and an event says so.
@@ -61,12 +66,18 @@ impl<H: Host> Cutter<H> {
                 }
                 Err(error) => self.note_failure(name, &error),
             }
-            if self.draft.pinned.len() >= PINNED_MAX {
+            if self.draft.pinned.len() / PINNED_STEP > steps && self.has_pinned_enough() {
                 self.check_pinned();
                 self.upload_pinned()?;
             }
         }
         Ok(())
+    }
+
+    fn has_pinned_enough(&self) -> bool {
+        let (copies, open): (Vec<_>, Vec<_>) = self.draft.pinned.values().partition(|file| file.reading.is_copy());
+        let copied_bytes: u64 = copies.iter().map(|file| file.reading.stat.stamp.bytes).sum();
+        open.len() >= OPEN_FILES_MAX || copies.len() >= COPIES_MAX || copied_bytes >= COPIED_BYTES_MAX
     }
 
     fn examine_one(&mut self, name: &Name, unread: &mut BTreeSet<Name>) -> io::Result<()> {

@@ -66,7 +66,7 @@ impl<H: Host> Cutter<H> {
                 self.host.inbox(|inbox| inbox.events.has_new_members |= pass.has_new_members);
                 let is_late = self.host.reader().now_ms().abs_diff(began_ms) >= wait_ms;
                 let may_end = pass.is_quiet || (passes >= QUIET_PASSES && self.try_to_end(is_late));
-                if may_end || active(Bug::FilesCutOnce) || active(Bug::FilesCutAnyInstant) {
+                if may_end || active(Bug::FilesCutOnce) {
                     return Ok(Instant { note, noted_pass, time_ms, stored_pass });
                 }
             }

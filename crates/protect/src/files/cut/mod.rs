@@ -28,7 +28,7 @@ pub(crate) use reading::{Piece, Reader};
 pub(crate) use state::Cutter;
 
 use crate::error::Result;
-use crate::files::catalog::{Catalog, Change, Cut, Loss};
+use crate::files::catalog::{Catalog, Change, Cut, Loss, Obstacle};
 use crate::files::entry::{Kind, Stat};
 use crate::files::name::Name;
 use deletions::{Deletions, Seen};
@@ -92,9 +92,15 @@ impl<H: Host> Cutter<H> {
         self.draft.flaws.insert(name, marks);
     }
 
-    /// Has the next cut end the mark that keeps a new machine waiting.
-    pub fn end_handover(&mut self) {
-        self.draft.marked.extend(self.pending.held.take());
+    /// The change that ends a handover, once every commit is sent too.
+    pub fn last_change(&self) -> Option<Change> {
+        let held = self.pending.held.as_ref()?;
+        let is_stored = self.pending.names().all(|name| name != held);
+        Some(if is_stored {
+            self.catalog.without_pending(held)
+        } else {
+            Change::Waits(held.clone(), Obstacle::Operator)
+        })
     }
 
     /// Notes which files a process can write through a mapping.

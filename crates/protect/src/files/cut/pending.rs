@@ -2,7 +2,7 @@
 //! While there is one, the stored state is not whole.
 
 use crate::files::catalog::{Catalog, Obstacle};
-use crate::files::entry::Content;
+use crate::files::entry::{CHUNK_BYTES_MAX, Content};
 use crate::files::name::Name;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -178,7 +178,9 @@ impl Pending {
         let is_due = |file: &File| is_closing || file.is_due(now_ms);
         for (bytes, name) in self.waiting.iter().filter(|(_, name)| is_due(&self.files[name])).take(BATCH_FILES_MAX) {
             batch_bytes += bytes;
-            if batch_bytes > BATCH_BYTES_MAX && !batch.is_empty() {
+            // A batch is recorded as a whole, so small files do not share one with a far larger file.
+            let is_outsized = *bytes > CHUNK_BYTES_MAX.max(batch_bytes - bytes) * 2;
+            if (batch_bytes > BATCH_BYTES_MAX || is_outsized) && !batch.is_empty() {
                 break;
             }
             self.jobs += 1;

@@ -137,7 +137,7 @@ impl<P> Part<P> {
     /// Returns the hash of bytes that were read again.
     fn compare(&self, bytes: &[u8]) -> io::Result<Hash> {
         let found = hash(bytes);
-        if found == self.hash || self.check == Check::Waived || active(Bug::FilesAcceptTorn) {
+        if found == self.hash || self.check == Check::Waived || active(Bug::FilesSkipPin) {
             return Ok(found);
         }
         Err(self.torn())

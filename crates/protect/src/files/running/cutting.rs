@@ -311,10 +311,12 @@ impl Cutting {
             mappings::follow(&mut self.cutter, &mappings::scan());
         }
         self.follow_retention();
-        if self.cutter.host.members.has_successor() {
-            return self.hand_over();
-        }
         self.store_the_rest()?;
+        // The new machine has downloaded the files, and must not wait for an audit.
+        if let Some(change) = self.cutter.last_change() {
+            self.shared.last_change.get_or_init(|| change);
+            return Ok(());
+        }
         // The machine may be discarded next, and only its files can replace a lost chunk. An outage hides none.
         drop(upkeep::audit(&self.shared, &self.cutter.host.writer));
         Remote::of(&self.shared.url).audit_once(&self.shared.url);
@@ -331,33 +333,9 @@ impl Cutting {
     }
 
     fn notice_successor(&mut self) {
-        if self.cutter.host.members.has_successor() {
+        if self.shared.has_successor.load(SeqCst) {
             self.cutter.pending.held = self.cutter.pending.first_awaited().cloned();
         }
-    }
-
-    /// Stores the last files, commits and deletions for a new machine. If the commits cannot be sent, a mark stays.
-    fn hand_over(&mut self) -> Result<()> {
-        let barrier = self.shared.barrier.clone();
-        let _awaited = barrier.begin_wait();
-        self.step(true, true)?;
-        let mut uploaded_at = Instant::now();
-        while uploaded_at.elapsed() < self.shared.options.timeout && !barrier.has_ended() {
-            let mut unsent = self.cutter.host.members.all();
-            unsent.retain(|it| it.capture.acknowledged_commit() < it.capture.logged_commit());
-            if self.cutter.pending.uploads().len() > 0 {
-                uploaded_at = Instant::now();
-            } else if unsent.is_empty() && !self.cutter.awaits_deletions() {
-                self.cutter.end_handover();
-                return self.step(true, true);
-            } else if unsent.iter().any(|it| it.stop_reason().is_some()) {
-                break;
-            }
-            std::thread::park_timeout(IDLE_POLL);
-            self.background.announce(&mut self.cutter);
-            self.step(self.cutter.has_work(), true)?;
-        }
-        Ok(())
     }
 
     fn store_the_rest(&mut self) -> Result<()> {

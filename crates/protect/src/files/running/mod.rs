@@ -13,7 +13,9 @@ pub(crate) use shared::{Members, Membership};
 
 use crate::error::{Error, Result};
 use crate::files::barrier::Barrier;
+use crate::files::catalog::{Cut, HandoverId};
 use crate::files::opening::Opening;
+use crate::files::system::now_ms;
 use crate::tree::files::{Files as _, OsFiles};
 use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
@@ -46,6 +48,8 @@ impl Running {
             summary: Mutex::default(),
             pauses: opening.config.may_pause.then(Default::default),
             mappings: Mutex::default(),
+            has_successor: false.into(),
+            last_change: OnceLock::new(),
             is_closing: false.into(),
             collecting: Mutex::default(),
             lost_chunks: Mutex::default(),
@@ -92,17 +96,32 @@ impl Running {
         self.shared.summary.locked().as_ref().map_or((0, 0), |summary| (summary.paths, summary.pending_count))
     }
 
-    /// Whether a new machine would wait for pending files.
-    pub fn is_awaited(&self) -> bool {
-        self.shared.summary.locked().as_ref().is_some_and(|summary| summary.is_awaited)
+    /// What a new machine would ask for. `None` if it would not wait, or has asked already.
+    pub fn handover_id(&self) -> Option<HandoverId> {
+        if self.has_successor() { None } else { self.shared.summary.locked().as_ref()?.handover_id }
+    }
+
+    pub fn begin_handover(&self) {
+        self.shared.has_successor.store(true, SeqCst);
+    }
+
+    pub fn has_successor(&self) -> bool {
+        self.shared.has_successor.load(SeqCst)
+    }
+
+    /// Lets the new machine go ahead. The streams must have every commit.
+    pub fn end_handover(&self) -> Result<()> {
+        let Some((writer, change)) = self.barrier().writer.get().zip(self.shared.last_change.get()) else {
+            return Ok(());
+        };
+        writer.append(&[Cut::at(now_ms(), vec![change.clone()])])
     }
 
     /// Stores the last changes. Only then may the databases send their last commits.
     pub fn finish(&self, failure: Option<&Error>) -> Result<()> {
         let barrier = self.barrier();
-        // The next machine must get no file without its commits, which can be sent only if it waits.
-        let is_fenced = failure.is_some_and(Error::is_fenced);
-        if is_fenced && !(failure == Some(&Error::TakenOver) && self.is_awaited()) {
+        // The next machine may not have claimed the catalog yet, and must get no file without its commits.
+        if failure.is_some_and(Error::is_fenced) {
             barrier.abandon();
             return Ok(());
         }
@@ -118,11 +137,6 @@ impl Running {
                 (progress, progressed_at) = (barrier.progress(), Instant::now());
             }
         }
-        // The next machine reports what it lacks.
-        if is_fenced {
-            barrier.abandon();
-            return Ok(());
-        }
         let result = self.result.get().cloned().unwrap_or_else(|| {
             let cause = self.condition().map(|it| format!(" ({})", it.message)).unwrap_or_default();
             let text =
@@ -133,6 +147,7 @@ impl Running {
         barrier.is_lifted.store(result.is_ok(), SeqCst);
         barrier.abandon();
         match (&result, self.condition()) {
+            (Ok(()), Some(_)) if self.has_successor() => {}
             (Ok(()), Some(condition)) => log!("warning: {}", condition.message),
             (Ok(()), None) => {
                 log!("{}: the catalog holds {} other path(s)", barrier.disk.root.display(), self.counts().0)

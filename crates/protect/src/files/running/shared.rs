@@ -3,6 +3,7 @@
 use super::pause::Pauses;
 use crate::error::Error;
 use crate::files::barrier::Barrier;
+use crate::files::catalog::Change;
 use crate::files::local::folder::{Folder, Status};
 use crate::files::summary::Summary;
 use crate::member::Database;
@@ -13,7 +14,7 @@ use highwater_sqlite::capture::{Condition, Options};
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 /// Changes that wait this long come faster than the link takes them, or a request hangs.
 const BEHIND_MS: u64 = 15_000;
@@ -25,8 +26,6 @@ pub(crate) trait Members: Send + Sync {
     fn all(&self) -> Vec<Arc<Database>>;
     /// No database joins during the call.
     fn while_unchanged(&self, action: &mut dyn FnMut());
-    /// Whether another machine has claimed the directory. It may not have claimed the databases yet.
-    fn has_successor(&self) -> bool;
     /// Stops the program.
     fn fail(&self, error: Error);
 }
@@ -53,6 +52,10 @@ pub(super) struct Shared {
     pub pauses: Option<Pauses>,
     /// A scan for writable mappings that the cuts have not seen yet.
     pub mappings: Mutex<Option<BTreeSet<(u64, String)>>>,
+    /// A new machine has asked this run to stop.
+    pub has_successor: AtomicBool,
+    /// Ends the mark that keeps that machine waiting.
+    pub last_change: OnceLock<Change>,
     pub is_closing: AtomicBool,
     /// Held during a collection or an audit.
     pub collecting: Mutex<()>,

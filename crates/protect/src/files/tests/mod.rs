@@ -36,8 +36,8 @@ fn finds_the_removal_of_each_invariant_of_a_cut() {
         (Bug::FilesHidePending, Violation::RowWithoutFile),
         (Bug::FilesCutForLogs, Violation::WaitForLog),
         (Bug::FilesRecordWipe, Violation::Wiped),
-        (Bug::FilesAcceptTorn, Violation::TornFile),
-        (Bug::FilesCutAnyInstant, Violation::NeverExisted),
+        (Bug::FilesSkipPin, Violation::TornFile),
+        (Bug::FilesCutOnce, Violation::NeverExisted),
     ];
     let mut missed = Vec::new();
     for (bug, expected) in table {

@@ -31,6 +31,9 @@ pub struct WriterRecord {
     /// The same for the paths that databases have left most recently in any other way. A start restores these.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub deleted: BTreeMap<String, StreamEnd>,
+    /// A new machine asks the run with these pending files to stop (`docs/formats/capture.md`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub handover: Option<(u64, u64)>,
 }
 
 /// The stream that holds a [`WriterRecord`].
@@ -87,6 +90,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-deleted.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(Vec::from_iter(record.deleted.keys()), ["import.db"]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_a_handover_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-handover.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(record.handover, Some((7, 12)));
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -75,8 +75,8 @@ pub struct Deadline {
 }
 
 impl Deadline {
-    /// How long a listing is repeated, because its requests have no retries of their own. It outlasts a change of leader.
-    pub const LISTING: Duration = Duration::from_secs(10);
+    /// How long a listing is repeated, because its requests have no retries of their own. It outlasts one hung request.
+    pub const LISTING: Duration = Duration::from_secs(12);
 
     /// The time counts from now.
     #[must_use]

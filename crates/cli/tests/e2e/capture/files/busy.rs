@@ -103,15 +103,18 @@ import mmap, os, signal, sqlite3
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 mapped = mmap.mmap(os.open('data/mapped', os.O_RDWR), 0)
 signal.sigwait([signal.SIGTERM])
-sqlite3.connect('data/app.db').executescript('''{}''')
+sqlite3.connect('data/app.db').executescript('''{}''').connection.close()
+os.rename('data/app.db', 'data/renamed.db')
 mapped[:] = b'new'
 os.remove('data/pid')
 ",
         insert(2)
     );
-    let _gated = run_python(&place, "", &program);
+    let gated = run_python(&place, "", &program);
     await_verdict(&place, "files_mapped");
-    assert_eq!(place.sql("URL new/", "new/app.db", ROWS).ok(), "1,2\n");
+    assert_eq!(place.sql("URL new/", "new/renamed.db", ROWS).ok(), "1,2\n");
+    gated.capture.ends(100, "fenced");
+    assert!(!place.path("new/app.db").exists());
     assert_eq!((read(&place, "new/mapped").as_deref(), read(&place, "new/pid")), (Some("new"), None));
     assert!(!place.path("new/.highwater/lost").exists());
 }

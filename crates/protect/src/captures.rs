@@ -80,6 +80,11 @@ impl Captures {
         self.registry.databases.locked().is_empty()
     }
 
+    /// Whether a new machine has asked this run to stop.
+    pub fn has_successor(&self) -> bool {
+        self.files.as_ref().is_some_and(Running::has_successor)
+    }
+
     pub fn view(&self) -> View {
         self.view.locked().clone()
     }

@@ -28,6 +28,15 @@ enum End {
     Finished,
 }
 
+/// How the command ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Exit {
+    Status(i32),
+    /// The run has stopped it, or there is none.
+    Stopped,
+    Killed,
+}
+
 /// How a run ended.
 #[derive(Debug, Default)]
 #[non_exhaustive]
@@ -106,15 +115,18 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
     for line in announced {
         log!("capturing {line}");
     }
-    let status = if config.command.is_empty() {
+    let exit = if config.command.is_empty() {
         drop(ended.recv());
-        None
+        Exit::Stopped
     } else {
-        run_command(supervisor, &config.command, ended, finished)?
+        // In a handover, what the program writes as it ends is still protected.
+        let grace = || if captures.has_successor() { config.options.timeout.max(STOP_GRACE) } else { STOP_GRACE };
+        run_command(supervisor, &config.command, &grace, ended, finished)?
     };
-    let _stopping = notices::explain_slow_stop(config, &captures);
+    // Its advice assumes that the next start is here.
+    let _stopping = (!captures.has_successor()).then(|| notices::explain_slow_stop(config, &captures));
     gates.close(!config.command.is_empty());
-    Ok(close(config, &captures, status))
+    Ok(close(config, &captures, exit))
 }
 
 fn setup(config: &Config, directory: Option<&Directory>) -> Setup {
@@ -129,29 +141,31 @@ fn setup(config: &Config, directory: Option<&Directory>) -> Setup {
     setup
 }
 
-/// Returns the command's status, or `None` if it was stopped because capture had stopped.
+/// If capture stops, the command gets `grace` between SIGTERM and SIGKILL.
 fn run_command(
     supervisor: &Supervisor,
     command: &[OsString],
+    grace: &(dyn Fn() -> Duration + Sync),
     ended: Receiver<End>,
     finished: impl FnOnce(),
-) -> Result<Option<i32>, Error> {
+) -> Result<Exit, Error> {
     let watch = move || {
         if !matches!(ended.recv(), Ok(End::CaptureStopped)) {
-            return false;
+            return None;
         }
         log!("capture has stopped; stopping the command");
         let started = Instant::now();
-        let mut is_terminated = false;
+        let (mut is_terminated, mut exit) = (false, Exit::Stopped);
         loop {
             // Capture can stop before the command has been started.
             if !is_terminated {
                 is_terminated = supervisor.signal(libc::SIGTERM);
-            } else if started.elapsed() >= STOP_GRACE {
+            } else if started.elapsed() >= grace() {
                 supervisor.signal(libc::SIGKILL);
+                exit = Exit::Killed;
             }
             if matches!(ended.recv_timeout(STOP_POLL), Ok(End::Finished)) {
-                return true;
+                return Some(exit);
             }
         }
     };
@@ -160,33 +174,32 @@ fn run_command(
         // A process that the command leaves behind would write without protection.
         let status = supervisor.run_and_stop_if(command, || true);
         finished();
-        let was_stopped = watcher.join().unwrap_or(false);
-        Ok((!was_stopped).then_some(status))
+        Ok(watcher.join().ok().flatten().unwrap_or(Exit::Status(status)))
     })
 }
 
-fn close(config: &Config, captures: &Captures, status: Option<i32>) -> Ending {
+fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
+    let status = if let Exit::Status(status) = exit { Some(status) } else { None };
     let databases = captures.close();
     let failure = captures.view().failure;
     let was_stopped = status.is_none() && !config.command.is_empty();
-    let handover = || captures.files.as_ref().filter(|files| files.has_successor());
-    assert!(failure.is_some() || handover().is_some() || !was_stopped, "the program is stopped only for a reason");
+    assert!(failure.is_some() || captures.has_successor() || !was_stopped, "the program is stopped only for a reason");
     if databases.is_empty() && failure.is_none() && captures.files.is_none() {
         log!("{} has no database, so nothing was replicated; check its path", config.path.display());
     }
     let unsent_files = captures.files.as_ref().and_then(|files| files.finish(failure.as_ref()).err());
-    let results = finish(config, captures, &databases);
+    let send = || {
+        let results = finish(config, captures, &databases);
+        // A program that we have killed may have been saving a file.
+        let is_whole = results.iter().all(Result::is_ok) && exit != Exit::Killed;
+        (results, is_whole)
+    };
+    let results = captures.files.as_ref().map_or_else(|| send().0, |files| files.around_last_commits(send));
     let mut ending = Ending { status, ..report(&databases, results) };
     ending.errors.splice(..0, unsent_files);
     // The last commits may have been the first to need a claim.
-    let mut reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
-    if let Some(files) = handover() {
-        // Otherwise a mark stays, and the new machine reports that its state is not whole.
-        if reason.is_none() && ending.errors.is_empty() {
-            ending.errors.extend(files.end_handover().err());
-        }
-        ending.errors.extend(reason.replace(Error::TakenOver).filter(|it| !ending.errors.contains(it)));
-    }
+    let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
+    let reason = reason.or((captures.has_successor() && status.is_none()).then_some(Error::TakenOver));
     ending.stop_reason = reason.filter(|reason| !ending.errors.contains(reason));
     captures.record_transfers();
     if !ending.is_fenced()

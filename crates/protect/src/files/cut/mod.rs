@@ -92,15 +92,17 @@ impl<H: Host> Cutter<H> {
         self.draft.flaws.insert(name, marks);
     }
 
-    /// The change that ends a handover, once every commit is sent too.
-    pub fn last_change(&self) -> Option<Change> {
-        let held = self.pending.held.as_ref()?;
-        let is_stored = self.pending.names().all(|name| name != held);
-        Some(if is_stored {
-            self.catalog.without_pending(held)
+    /// After the last cut, returns the path whose mark was held, and the change that ends the wait for it.
+    pub fn release_held(&mut self) -> Option<(Name, Change)> {
+        let name = self.pending.held.take()?;
+        let is_stored = !self.pending.needs_mark(&name);
+        let end = if is_stored {
+            self.catalog.without_pending(&name)
         } else {
-            Change::Waits(held.clone(), Obstacle::Operator)
-        })
+            Change::Waits(name.clone(), Obstacle::Operator)
+        };
+        self.catalog.apply(&Cut::at(self.catalog.time_ms, vec![end.clone()]));
+        Some((name, end))
     }
 
     /// Notes which files a process can write through a mapping.

@@ -69,7 +69,7 @@ pub(crate) struct Pending {
     pub unsettled: BTreeSet<Name>,
     /// A process can write these through a mapping, which causes no event.
     pub mapped: BTreeSet<Name>,
-    /// During a handover this path keeps its mark, so that the new machine also waits for the last commits.
+    /// During a stop this path keeps its mark, so that a new machine also waits for the last commits.
     pub held: Option<Name>,
 }
 

@@ -302,6 +302,12 @@ impl Folder {
         }
     }
 
+    /// Like [`Self::set_cuts`], but durable, because a start trusts the number of a run that has closed.
+    pub fn add_cut_after_close(&mut self) {
+        self.set_cuts(self.cuts + 1);
+        drop(self.lock.as_ref().map(File::sync_data));
+    }
+
     /// Invariant 10: the program's own restore may move or replace the folder.
     pub fn rebuild_if_replaced(&mut self) -> Result<()> {
         self.missing_since = (!self.path.exists()).then(|| self.missing_since.unwrap_or_else(Instant::now));

@@ -2,6 +2,7 @@
 
 use super::background::Background;
 use super::host::OsHost;
+use super::last_mark::LastMark;
 use super::reader::OsReader;
 use super::shared::{Members, Shared};
 use super::{mappings, upkeep};
@@ -15,6 +16,7 @@ use crate::files::local::plan::Origin;
 use crate::files::name::Name;
 use crate::files::opening::Opening;
 use crate::files::store::writer::is_final;
+use crate::files::summary::Summary;
 use crate::files::system::{now_ms, show_time};
 use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
@@ -143,7 +145,9 @@ impl Cutting {
                 self.do_chores()?;
             }
             self.serve_requests()?;
-            self.notice_successor();
+            if self.shared.has_successor.load(SeqCst) {
+                self.hold_mark();
+            }
             self.background.announce(&mut self.cutter);
             let scan = self.shared.mappings.locked().take();
             if let Some(found) = scan {
@@ -303,7 +307,7 @@ impl Cutting {
     }
 
     fn close(&mut self) -> Result<()> {
-        self.notice_successor();
+        self.hold_mark();
         self.recheck_from = Name::root();
         self.look_for_changes(usize::MAX);
         self.cutter.begin_closing();
@@ -312,15 +316,18 @@ impl Cutting {
         }
         self.follow_retention();
         self.store_the_rest()?;
-        // The new machine has downloaded the files, and must not wait for an audit.
-        if let Some(change) = self.cutter.last_change() {
-            self.shared.last_change.get_or_init(|| change);
-            return Ok(());
+        // A new machine has downloaded the files, and must not wait for an audit.
+        if !self.shared.has_successor.load(SeqCst) {
+            // The machine may be discarded next, and only its files can replace a lost chunk. An outage hides none.
+            drop(upkeep::audit(&self.shared, &self.cutter.host.writer));
+            Remote::of(&self.shared.url).audit_once(&self.shared.url);
+            self.store_the_rest()?;
         }
-        // The machine may be discarded next, and only its files can replace a lost chunk. An outage hides none.
-        drop(upkeep::audit(&self.shared, &self.cutter.host.writer));
-        Remote::of(&self.shared.url).audit_once(&self.shared.url);
-        self.store_the_rest()?;
+        if let Some((name, end)) = self.cutter.release_held() {
+            let Cutter { catalog, pending, host, .. } = &self.cutter;
+            let summary = Summary::of(&self.shared.url, catalog, pending, host.config.may_pause);
+            self.shared.last_mark.get_or_init(|| LastMark { name, end, summary });
+        }
         std::thread::sleep(Duration::from_millis(CLOCK_TICK_MS));
         self.save_index();
         let mut folder = self.shared.folder.locked();
@@ -332,16 +339,15 @@ impl Cutting {
         Ok(())
     }
 
-    fn notice_successor(&mut self) {
-        if self.shared.has_successor.load(SeqCst) {
-            self.cutter.pending.held = self.cutter.pending.first_awaited().cloned();
-        }
+    fn hold_mark(&mut self) {
+        self.cutter.pending.held = self.cutter.pending.first_awaited().cloned();
     }
 
     fn store_the_rest(&mut self) -> Result<()> {
         let barrier = self.shared.barrier.clone();
         let _awaited = barrier.begin_wait();
         self.step(true, true)?;
+        self.hold_mark();
         while (self.cutter.pending.uploads().len() > 0 || self.cutter.awaits_deletions()) && !barrier.has_ended() {
             std::thread::park_timeout(COMMIT_POLL);
             self.background.announce(&mut self.cutter);

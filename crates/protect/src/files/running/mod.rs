@@ -3,6 +3,7 @@
 mod background;
 mod cutting;
 mod host;
+mod last_mark;
 mod mappings;
 mod pause;
 mod reader;
@@ -13,9 +14,8 @@ pub(crate) use shared::{Members, Membership};
 
 use crate::error::{Error, Result};
 use crate::files::barrier::Barrier;
-use crate::files::catalog::{Cut, HandoverId};
+use crate::files::catalog::HandoverId;
 use crate::files::opening::Opening;
-use crate::files::system::now_ms;
 use crate::tree::files::{Files as _, OsFiles};
 use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
@@ -49,7 +49,7 @@ impl Running {
             pauses: opening.config.may_pause.then(Default::default),
             mappings: Mutex::default(),
             has_successor: false.into(),
-            last_change: OnceLock::new(),
+            last_mark: OnceLock::new(),
             is_closing: false.into(),
             collecting: Mutex::default(),
             lost_chunks: Mutex::default(),
@@ -109,12 +109,12 @@ impl Running {
         self.shared.has_successor.load(SeqCst)
     }
 
-    /// Lets the new machine go ahead. The streams must have every commit.
-    pub fn end_handover(&self) -> Result<()> {
-        let Some((writer, change)) = self.barrier().writer.get().zip(self.shared.last_change.get()) else {
-            return Ok(());
-        };
-        writer.append(&[Cut::at(now_ms(), vec![change.clone()])])
+    /// Runs `send`, which sends the last commits, and also returns whether the run has ended whole.
+    pub fn around_last_commits<T>(&self, send: impl FnOnce() -> (T, bool)) -> T {
+        match self.shared.last_mark.get() {
+            Some(mark) => mark.keep_during(&self.shared, send),
+            None => send().0,
+        }
     }
 
     /// Stores the last changes. Only then may the databases send their last commits.
@@ -146,8 +146,8 @@ impl Running {
         self.shared.publish();
         barrier.is_lifted.store(result.is_ok(), SeqCst);
         barrier.abandon();
-        match (&result, self.condition()) {
-            (Ok(()), Some(_)) if self.has_successor() => {}
+        let condition = self.shared.last_mark.get().map_or_else(|| self.condition(), |it| it.summary.condition.clone());
+        match (&result, condition) {
             (Ok(()), Some(condition)) => log!("warning: {}", condition.message),
             (Ok(()), None) => {
                 log!("{}: the catalog holds {} other path(s)", barrier.disk.root.display(), self.counts().0)

@@ -1,9 +1,9 @@
 //! What the threads of a run share.
 
+use super::last_mark::LastMark;
 use super::pause::Pauses;
 use crate::error::Error;
 use crate::files::barrier::Barrier;
-use crate::files::catalog::Change;
 use crate::files::local::folder::{Folder, Status};
 use crate::files::summary::Summary;
 use crate::member::Database;
@@ -54,8 +54,7 @@ pub(super) struct Shared {
     pub mappings: Mutex<Option<BTreeSet<(u64, String)>>>,
     /// A new machine has asked this run to stop.
     pub has_successor: AtomicBool,
-    /// Ends the mark that keeps that machine waiting.
-    pub last_change: OnceLock<Change>,
+    pub last_mark: OnceLock<LastMark>,
     pub is_closing: AtomicBool,
     /// Held during a collection or an audit.
     pub collecting: Mutex<()>,

@@ -99,10 +99,12 @@ fn a_deploy_gets_the_commits_and_deletions_that_belong_to_the_last_files() {
     place.sql("URL data/ --files", "data/app.db", CREATE).ok();
     let program = format!(
         "
-import mmap, os, signal, sqlite3
+import mmap, os, signal, sqlite3, time
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
 mapped = mmap.mmap(os.open('data/mapped', os.O_RDWR), 0)
 signal.sigwait([signal.SIGTERM])
+# Longer than a fenced program may take.
+time.sleep(11)
 sqlite3.connect('data/app.db').executescript('''{}''').connection.close()
 os.rename('data/app.db', 'data/renamed.db')
 mapped[:] = b'new'

@@ -100,3 +100,23 @@ fn a_rotated_log_keeps_its_stored_part() {
     assert_eq!(place.run("db restore URL copy/").status, 6);
     assert!(read(&place, "copy/app.log.1") == Some(stored));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stop_keeps_a_mark_until_its_last_commits_are_sent() {
+    let place = Place::new(Kind::Server);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let mut gated = place.gated("URL data/ --files --files-wait 1kB");
+    confirm(&gated);
+    place.link.holds_uploads.store(true, SeqCst);
+    signal(&gated.capture.process, Signal::STOP);
+    write(&place, "data/index", noise(1, 2_000));
+    stock_write(&place.path("data/app.db"), "CREATE TABLE large AS SELECT randomblob(1000000)");
+    signal(&gated.capture.process, Signal::TERM);
+    signal(&gated.capture.process, Signal::CONT);
+    gated.capture.wait_for("the catalog holds");
+    assert_eq!(place.run("db restore URL early/").status, 6);
+    place.link.holds_uploads.store(false, SeqCst);
+    gated.capture.ends(0, "the stream holds");
+    place.run("db restore URL late/").ok();
+}

@@ -13,9 +13,9 @@ use std::time::{Duration, Instant};
 
 /// How often a writer repeats the marks of the uploads that it is sending.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(3);
-/// After this time without news, the old machine is gone or cannot finish.
+/// After this time without news, the old machine is gone or cannot finish. An outage of this machine's reads does not count.
 const SILENCE: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(250);
+const POLL: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 
 pub(crate) struct Handover {
@@ -35,8 +35,9 @@ impl Handover {
         loaded.catalog.marks().for_each(|mark| handover.replay.catalog.change(mark));
         handover.read()?;
         let mut awaited = handover.pending(&[Obstacle::Upload]);
-        let (mut heard_at, mut is_alive) = (Instant::now(), awaited.is_empty());
-        while !awaited.is_empty() && heard_at.elapsed() < SILENCE {
+        let (mut silence, mut is_alive) = (Duration::ZERO, awaited.is_empty());
+        while !awaited.is_empty() && silence < SILENCE {
+            silence += POLL;
             for change in handover.poll(&awaited)? {
                 is_alive = true;
                 let is_news = match &change {
@@ -45,7 +46,7 @@ impl Handover {
                     _ => false,
                 };
                 if is_news {
-                    heard_at = Instant::now();
+                    silence = Duration::ZERO;
                 }
             }
         }
@@ -58,11 +59,12 @@ impl Handover {
         self.read()?;
         let mut awaited = self.pending(AWAITED);
         let is_stopping = !awaited.is_empty() && ask_to_stop(self.replay.catalog.handover_id());
-        let mut heard_at = Instant::now();
-        while is_stopping && !awaited.is_empty() && heard_at.elapsed() < SILENCE {
+        let mut silence = Duration::ZERO;
+        while is_stopping && !awaited.is_empty() && silence < SILENCE {
+            silence += POLL;
             let changes = self.poll(&awaited)?;
             if !changes.is_empty() {
-                heard_at = Instant::now();
+                silence = Duration::ZERO;
             }
             awaited = self.pending(AWAITED);
         }

@@ -150,6 +150,11 @@ impl Supervisor {
     }
 }
 
+/// Whether a signal has asked the command to end.
+pub(crate) fn is_stopping() -> bool {
+    IS_STOPPING.load(Ordering::SeqCst)
+}
+
 /// Exits as running the command would, if there is no such program.
 pub(crate) fn exit_if_missing(words: &[OsString]) {
     let Some(program) = words.first().map(Path::new) else { return };

@@ -2,13 +2,14 @@
 //! would otherwise start on the last files without those commits.
 
 use super::shared::Shared;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::files::catalog::{Change, Cut};
 use crate::files::handover::ANNOUNCE_INTERVAL;
 use crate::files::name::Name;
 use crate::files::summary::Summary;
 use crate::files::system::now_ms;
 use highwater_base::Lock as _;
+use highwater_sqlite::capture::Deadline;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::thread::Builder;
 
@@ -51,5 +52,8 @@ impl LastMark {
 
 fn append(shared: &Shared, change: Change) -> Result<()> {
     shared.folder.locked().add_cut_after_close();
-    shared.barrier.writer.get().expect("the catalog is claimed").append(&[Cut::at(now_ms(), vec![change])])
+    let writer = shared.barrier.writer.get().expect("the catalog is claimed");
+    // The writer no longer waits out an outage. Each attempt has the same bytes, so the stream takes them once.
+    let cuts = [Cut::at(now_ms(), vec![change])];
+    Deadline::after(shared.options.timeout).repeat(|| writer.append(&cuts), Error::is_outage, drop)
 }

@@ -13,7 +13,7 @@ use std::collections::BTreeSet;
 /// A note takes longer than the gaps between a busy program's writes. After this many, a further write to a file that
 /// the cut has needs no new one.
 const STRICT_NOTES: u64 = 8;
-/// After these, only a path that is gone does: a noted commit may name it.
+/// After these, only a path that may be gone does: a noted commit may name it.
 const LENIENT_NOTES: u64 = 32;
 /// A program that deletes files without a pause must not keep a cut from ending.
 const NOTES_MAX: u64 = 128;
@@ -92,7 +92,10 @@ impl<H: Host> Cutter<H> {
         self.draft.seen.clear();
         self.examine(changed.clone())?;
         let is_quiet = were_pending && changed.iter().all(|name| self.pending.is_uploading(name));
-        let notes_max = if self.draft.has_missed || events.has_new_members {
+        // No event names a file that came and went in an overflow or before its folder's watch. A noted commit may.
+        let has_new_folder = self.draft.seen.iter().any(|name| self.known.is_directory(name));
+        let may_have_missed = self.draft.has_missed || events.lost_since_ms.is_some() || has_new_folder;
+        let notes_max = if may_have_missed || events.has_new_members {
             NOTES_MAX
         } else if is_quiet || is_paused {
             0

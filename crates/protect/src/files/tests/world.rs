@@ -20,7 +20,7 @@ use std::rc::Rc;
 
 const CUTS: usize = 40;
 /// Of each worker. The program runs during every scan, so with frequent overflows its tree would grow exponentially.
-const REQUESTS_MAX: u64 = 30;
+const REQUESTS_MAX: u64 = 200;
 /// As in the kernel, writes within one tick share their time.
 const TICK_MS: u64 = 4;
 const BUSY_MS: u64 = 12_000;
@@ -148,8 +148,7 @@ impl World {
     }
 
     fn notify(&mut self, path: &Name, touch: Touch) {
-        let overflows =
-            self.pace > 0 && self.random.below(if self.now_ms < self.busy_until_ms { 600 } else { 60 }) == 0;
+        let overflows = self.pace > 0 && self.random.below(60) == 0;
         if overflows {
             self.inbox.overflow();
         } else if self.watched.contains(&path.parent().unwrap_or_default()) {

@@ -360,7 +360,7 @@ fn database_without_a_stream_shows_in_the_check_and_the_push() {
 fn server_expects_a_directory_as_often_as_one_database_also_after_a_restart() {
     const DATABASES: usize = 30;
     let mut site = Site::empty();
-    for n in 0..DATABASES {
+    for n in 1..DATABASES {
         create(&site, &format!("data/{n}.db"));
     }
     let (url, server) = (site.url.clone(), format!("http://127.0.0.1:{}", site.server.port));
@@ -370,6 +370,9 @@ fn server_expects_a_directory_as_often_as_one_database_also_after_a_restart() {
         databases.iter().filter(|database| database["copies"][0]["live"] == is_live).count()
     };
     let capture = Running::ready(&mut site.protect("data", &[]));
+    wait_for("every other report", || (count(true) == DATABASES - 1).then_some(()));
+    // This one reports by itself, ahead of the directory's next report.
+    create(&site, "data/0.db");
     wait_for("every report", || (count(true) == DATABASES).then_some(()));
     drop(capture);
     // The server allows for two missed reports.

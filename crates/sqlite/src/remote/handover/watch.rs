@@ -43,7 +43,9 @@ pub(crate) struct OwnerWatch<C> {
     next_report: Mutex<NextReport>,
     /// What keeps the writer from replicating, besides the replicator's own trouble.
     condition: Mutex<Option<String>>,
-    /// Set once the database is reported together with others.
+    /// Its directory reports it together with others, once the start has ended.
+    is_in_directory: bool,
+    /// Set by the first such report.
     joint_identity: OnceLock<Report>,
     failures: Arc<Mutex<Failures>>,
 }
@@ -92,9 +94,14 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
             last,
             next_report,
             condition,
+            is_in_directory: false,
             joint_identity,
             failures: Arc::default(),
         }
+    }
+
+    pub fn join_directory(&mut self) {
+        self.is_in_directory = true;
     }
 
     pub fn check_soon(&self) {
@@ -162,8 +169,10 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
             last.1 = Instant::now();
         }
         let identity = reports.then(|| {
-            *next_report = NextReport { at: Instant::now() + interval, epoch: progress.epoch };
-            let expected = if self.joint_identity.get().is_some() { INTERVAL_MIN } else { interval };
+            // This report may arrive after the directory's first, and must not make the server wait longer than that.
+            let expected = if self.is_in_directory { INTERVAL_MIN } else { interval };
+            let pause = if self.joint_identity.get().is_some() { interval } else { expected };
+            *next_report = NextReport { at: Instant::now() + pause, epoch: progress.epoch };
             let error = lock(&self.condition).clone();
             Report { interval_ms: expected.as_millis() as u64, error, ..copies::identify(&self.engine) }
         });

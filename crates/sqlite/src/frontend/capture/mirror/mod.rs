@@ -186,7 +186,11 @@ impl Mirror {
         }
         engine.keep_recent_pages(RECENT_BYTES);
         let replication = Replication::start_with(engine.clone(), context.client())?;
-        let owner = Arc::new(OwnerWatch::new(engine.clone(), ClientOptions::from_environment as fn() -> ClientOptions));
+        let mut owner = OwnerWatch::new(engine.clone(), ClientOptions::from_environment as fn() -> ClientOptions);
+        if context.root().is_some() {
+            owner.join_directory();
+        }
+        let owner = Arc::new(owner);
         let watch = owner.clone();
         let snapshots = Scheduler::new(engine.clone(), Box::new(ClientOptions::from_environment));
         let scheduler = snapshots.clone();

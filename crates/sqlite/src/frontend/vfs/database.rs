@@ -6,6 +6,8 @@
 
 mod incoming;
 mod switch;
+#[cfg(test)]
+mod tests;
 mod wal;
 
 pub(crate) use incoming::Applied;
@@ -14,7 +16,9 @@ use crate::frontend::vfs::detector::{CommitDetector, FRAME_HEADER_BYTES, HEADER_
 use crate::frontend::vfs::failure::Failure;
 use crate::frontend::vfs::frames::Frames;
 use crate::frontend::vfs::index::Index;
-use crate::frontend::vfs::locks::{Busy, ConnectionId, Level, LockTable, SLOT_CHECKPOINT, SLOT_WRITE, Slots};
+use crate::frontend::vfs::locks::{
+    Busy, ConnectionId, Level, LockTable, SLOT_CHECKPOINT, SLOT_RECOVER, SLOT_WRITE, Slots,
+};
 use crate::frontend::vfs::process_locks::ProcessLocks;
 use crate::local::engine::role::{REPLICA_WRITE, Role};
 use crate::local::engine::{Engine, Refused, StopCode, StopReason, Synchronous};
@@ -33,7 +37,7 @@ use std::sync::atomic::{AtomicBool, AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::{Duration, Instant};
 
-/// How long a writer waits while a checkpoint catches up with an oversized `-wal`.
+/// How long a writer waits while a checkpoint catches up with an oversized `-wal`, and a reader for a recovery.
 const HOLD: Duration = Duration::from_secs(2);
 
 /// The error for a connection that a forked child inherited.
@@ -382,9 +386,10 @@ impl Database {
     /// `SQLITE_BUSY`, or why the database is stopped.
     pub fn lock_shared(&self, connection: ConnectionId, slots: Slots) -> Result<(), Failure> {
         self.usable()?;
-        self.locks
-            .acquire(connection, |locks| locks.lock_shared(connection, slots))
-            .map_err(|_| Failure::code(code::BUSY))
+        let try_lock = || self.locks.acquire(connection, |locks| locks.lock_shared(connection, slots)).is_ok();
+        // The extension's own connection may be the one that recovers, and must not fail an application's first read.
+        let is_locked = if slots.has(SLOT_RECOVER) { wait_until(try_lock) } else { try_lock() };
+        if is_locked { Ok(()) } else { Err(Failure::code(code::BUSY)) }
     }
 
     #[doc(hidden)]

@@ -29,6 +29,8 @@ pub enum Level {
 pub const SLOT_WRITE: usize = 0;
 /// The slot that a checkpoint holds.
 pub const SLOT_CHECKPOINT: usize = 1;
+/// The slot that a connection holds while it rebuilds the wal-index.
+pub(super) const SLOT_RECOVER: usize = 2;
 /// The read marks that a restart of the `-wal` takes all at once: marks 1 to 4.
 const RESTART: Slots = Slots(0b1111_0000);
 

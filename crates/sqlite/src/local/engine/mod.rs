@@ -33,7 +33,7 @@ mod status;
 #[doc(hidden)]
 pub mod status_page;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 pub(crate) mod timer;
 pub(crate) mod wal;
 

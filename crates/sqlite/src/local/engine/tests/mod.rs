@@ -4,7 +4,7 @@ mod catch_up;
 mod crash;
 mod golden;
 mod hooked;
-mod host;
+pub(crate) mod host;
 mod races;
 mod scenarios;
 mod watching;

@@ -10,8 +10,21 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identity {
-    device: u64,
+    mount: u64,
     inode: u64,
+}
+
+/// Unlike a device number, it also tells a bind mount from the directory beneath it. `None` before Linux 5.8.
+#[cfg(target_os = "linux")]
+fn mount_id(directory: &Path) -> Option<u64> {
+    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+    let found = statx(CWD, directory, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
+    (found.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(found.stx_mnt_id)
+}
+
+#[cfg(not(target_os = "linux"))]
+fn mount_id(_directory: &Path) -> Option<u64> {
+    None
 }
 
 /// The directories on the way to every object that was requested.
@@ -24,12 +37,14 @@ impl SeenDirectories {
 
     /// Notes the directories of `path`, and fails if one of them has lost its mount.
     pub(crate) fn check(&mut self, path: &Path) -> io::Result<()> {
-        let mut parent_device = None;
+        let mut parent_mount = None;
         for directory in Vec::from_iter(path.ancestors()).into_iter().rev() {
             let before = self.0.get(directory).copied();
-            let was_mount_point = before.is_some_and(|before| Some(before.device) != parent_device);
+            let was_mount_point = before.is_some_and(|before| Some(before.mount) != parent_mount);
             let now = match directory.metadata() {
-                Ok(found) if found.is_dir() => Identity { device: found.dev(), inode: found.ino() },
+                Ok(found) if found.is_dir() => {
+                    Identity { mount: mount_id(directory).unwrap_or(found.dev()), inode: found.ino() }
+                }
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     // An automounter removes the mount point too.
                     if was_mount_point {
@@ -42,11 +57,11 @@ impl SeenDirectories {
                 _ => return Ok(()),
             };
             // The mount may have hidden an older copy of the bucket, which has the same directories.
-            if was_mount_point && Some(now.device) == parent_device {
+            if was_mount_point && Some(now.mount) == parent_mount {
                 return Err(unmounted(directory));
             }
             if before != Some(now) {
-                // A disk that is mounted again may get another device number, but keeps its directories.
+                // A disk that is mounted again may get another number, but keeps its directories.
                 let below = self.below(directory);
                 let mut leaves = below.iter().filter(|it| self.below(it).is_empty());
                 if !below.is_empty() && !leaves.any(|leaf| leaf.is_dir()) {
@@ -55,7 +70,7 @@ impl SeenDirectories {
                 self.forget(directory);
                 self.0.insert(directory.to_owned(), now);
             }
-            parent_device = Some(now.device);
+            parent_mount = Some(now.mount);
         }
         Ok(())
     }
@@ -104,7 +119,7 @@ mod tests {
         for path in [&chunks, &mount.join("new.db/root"), &mount] {
             assert!(seen.check(path).is_err(), "{}", path.display());
         }
-        // The mount point keeps its new identity, as after a mount with another device number.
+        // The mount point keeps its new identity, as after a mount with another number.
         fs::rename(disk.join("app"), mount.join("app")).unwrap();
         assert!(seen.check(&chunks).is_ok());
     }
@@ -115,7 +130,7 @@ mod tests {
             let root = tempfile::tempdir().unwrap();
             let (mut seen, chunks) = seen_bucket(root.path());
             let mount = root.path().join("mount");
-            seen.0.get_mut(&mount).unwrap().device += u64::from(was_mount_point);
+            seen.0.get_mut(&mount).unwrap().mount += u64::from(was_mount_point);
             fs::rename(&mount, root.path().join("disk")).unwrap();
             assert_eq!(seen.check(&chunks).is_err(), was_mount_point);
             // An older copy lies beneath the mount.

@@ -25,6 +25,11 @@ pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<N
     error
 }
 
+/// For a command that goes on without its listing.
+pub(super) fn warn_of_failure(url: &str, error: &anyhow::Error) {
+    eprintln!("highwater: warning: {url} is taken for one database, because a directory needs a listing: {error:#}");
+}
+
 /// Repeats a listing whose failure may pass.
 pub(super) fn with_retries<T>(list: impl FnMut() -> Result<T>) -> Result<T> {
     Deadline::after(Deadline::LISTING).repeat(list, |error| exit::is(error, Status::Later), drop)

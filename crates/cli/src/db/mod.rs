@@ -87,8 +87,9 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                     }
                     // Without the listing, a stored directory would be reported as missing.
                     Err(error) if crate::exit::is(&error, crate::exit::Status::Later) => return Err(error),
-                    // One database may be restored to a name that ends with a slash.
-                    _ => {}
+                    // One database may be restored to a name that ends with a slash, also with a key for it alone.
+                    Err(error) => list::warn_of_failure(&url, &error),
+                    Ok(_) => {}
                 }
             }
             // A bound file is for the extension, which cannot use a bucket.

@@ -49,8 +49,9 @@ pub(super) struct Member {
 pub(super) fn resolve(operand: &Operand, prefer: Prefer, nodes: Option<&Nodes>) -> Result<Subject> {
     let Operand { path, url } = operand;
     let options = Options { nodes: nodes.cloned(), ..Options::default() };
-    let guess_url = || at_url(url, &Options { timeout: GUESS_TIMEOUT, ..options.clone() }).ok().flatten();
-    let as_url = || Ok(at_url(url, &options)?.unwrap_or_else(|| Subject::database(None, url.clone())));
+    let guess_url = || at_url(url, &Options { timeout: GUESS_TIMEOUT, ..options.clone() }, |_, _| ()).ok().flatten();
+    let as_url =
+        || Ok(at_url(url, &options, list::warn_of_failure)?.unwrap_or_else(|| Subject::database(None, url.clone())));
     match prefer {
         _ if operand.is_whole_url() => as_url(),
         Prefer::Path if may_be_stream(path) => guess_url().map_or_else(|| at_path(path), Ok),
@@ -94,7 +95,7 @@ fn url_of(file: &Path) -> String {
 }
 
 /// `None` if no database is known to be at or below it.
-fn at_url(url: &str, options: &Options) -> Result<Option<Subject>> {
+fn at_url(url: &str, options: &Options, on_unlisted: fn(&str, &anyhow::Error)) -> Result<Option<Subject>> {
     let holder = holder::of(url, options.nodes.as_ref());
     holder.contact()?;
     // Before the listing, which a key for one stream may not read.
@@ -109,7 +110,11 @@ fn at_url(url: &str, options: &Options) -> Result<Option<Subject>> {
         Ok(below) if below.is_directory() => capture::listing(below),
         Err(error) if exit::is(&error, Status::Later) => return Err(error),
         Err(error) if exit::is(&error, Status::Wrong) && !holder.has_server() => return Err(error),
-        Ok(_) | Err(_) => return Ok(None),
+        Err(error) => {
+            on_unlisted(url, &error);
+            return Ok(None);
+        }
+        Ok(_) => return Ok(None),
     };
     let url = url.trim_end_matches('/');
     let owners = owners_below(url, &listing, options).map_err(capture::failure)?;

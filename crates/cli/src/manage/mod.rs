@@ -97,7 +97,16 @@ impl Server {
         // The queue API responds with problem details.
         let problem = serde_json::from_slice(&answer.body)
             .map(|Problem { code, detail, .. }| ErrorBody { code, message: detail });
-        let said = match ErrorBody::parse(&answer.body).or(problem.ok()) {
+        let body = ErrorBody::parse(&answer.body).or(problem.ok());
+        // A proxy sends these while its server restarts, which a start must take for an outage.
+        if body.is_none() && matches!(answer.status, 404 | 502 | 504) && path.starts_with("/v1/databases?") {
+            let text = format!(
+                "{url}: status {}, which is not from a Highwater server; check the URL, and that its proxy reaches the server",
+                answer.status
+            );
+            return Err(exit::with(Status::Later, text));
+        }
+        let said = match body {
             Some(ErrorBody { code, message }) if message.is_empty() => code,
             Some(ErrorBody { code, message }) => format!("{code}: {}", output::escape(&message)),
             None => format!("status {}", answer.status),

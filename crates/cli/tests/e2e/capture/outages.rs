@@ -144,6 +144,10 @@ fn a_failed_listing_is_repeated() {
             place.run(command).ok();
             assert_eq!(place.link.failing_listings.load(SeqCst), 0, "{kind:?} {command}");
         }
+        if kind == Kind::Server {
+            place.link.unrouted.store(3, SeqCst);
+            place.run("db restore URL proxied/").ok();
+        }
         assert_eq!(["copy/app.db", "new/app.db"].map(|file| stock(&place.path(file), ROWS)), ["1\n", "1\n"]);
     }
 }

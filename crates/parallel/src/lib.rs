@@ -23,7 +23,25 @@ use std::convert::Infallible;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::mpsc::sync_channel;
-use std::thread::Builder;
+use std::thread::{Builder, JoinHandle};
+
+/// Starts a thread that works on `input`.
+/// # Errors
+/// No thread can be started. The caller gets `input` back, to do the work itself or to try again.
+pub fn spawn_with<T: Send + 'static, R: Send + 'static>(
+    name: &str,
+    input: T,
+    work: fn(T) -> R,
+) -> Result<JoinHandle<R>, (std::io::Error, T)> {
+    let (sender, receiver) = sync_channel(1);
+    match Builder::new().name(name.to_owned()).spawn(move || work(receiver.recv().expect("the input follows"))) {
+        Ok(thread) => {
+            sender.send(input).expect("the thread waits for its input");
+            Ok(thread)
+        }
+        Err(error) => Err((error, input)),
+    }
+}
 
 /// Fails if no further thread can be started. Call this before a library that would panic instead, as Tokio does.
 /// # Errors

@@ -14,13 +14,11 @@ pub(crate) trait Host {
     /// Captures a database that the program has created. It waits for no request. `None` if the file is gone, or
     /// may be a member that has just moved.
     fn start(&mut self, file: &Path) -> Result<Option<Self::Handle>>;
-    fn wake(&mut self, member: &Self::Handle) -> Result<()>;
+    fn wake(&mut self, member: &Self::Handle);
     /// Returns whether the stream has all its commits, and it now sleeps.
     fn try_sleep(&mut self, member: &Self::Handle) -> bool;
     /// It could not sleep, so one that was started without threads may need them.
-    fn keep_awake(&mut self, _member: &Self::Handle, _is_watched: bool) -> Result<()> {
-        Ok(())
-    }
+    fn keep_awake(&mut self, _member: &Self::Handle, _is_watched: bool) {}
     /// Returns whether it may go on sleeping.
     fn check_sleep(&mut self, member: &Self::Handle) -> bool;
     /// Ends its capture if its file has left its name, and is closed. Returns whether it did.
@@ -92,7 +90,10 @@ impl<F: Files, H: Host> Driver<F, H> {
                 }
                 Some(Input::Examined(purpose, changes))
             }
-            (Output::Wake(member), _) => host.wake(&member.handle).map(|()| None)?,
+            (Output::Wake(member), _) => {
+                host.wake(&member.handle);
+                None
+            }
             (Output::RemoveIfDeleted(member), Some(tree)) => {
                 let is_removed = host.remove_if_deleted(&member.handle)?;
                 // Another file may have its name, and no further event would show that.
@@ -121,7 +122,7 @@ impl<F: Files, H: Host> Driver<F, H> {
                 let is_watched = tree.watch_member(&member.file);
                 let is_asleep = is_watched && host.try_sleep(&member.handle);
                 if !is_asleep {
-                    host.keep_awake(&member.handle, is_watched)?;
+                    host.keep_awake(&member.handle, is_watched);
                 }
                 is_asleep.then_some(Input::Slept(member.file))
             }

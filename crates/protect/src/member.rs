@@ -327,19 +327,19 @@ impl Host for Launcher {
         Ok(Some(database))
     }
 
-    fn wake(&mut self, database: &Arc<Database>) -> Result<()> {
-        Ok(database.capture.wake()?)
+    fn wake(&mut self, database: &Arc<Database>) {
+        // The member stays among those that responses wait for, reports the failure, and is tried again at each tick.
+        drop(database.capture.wake());
     }
 
     fn try_sleep(&mut self, database: &Arc<Database>) -> bool {
         database.has_events() && database.capture.try_sleep()
     }
 
-    fn keep_awake(&mut self, database: &Arc<Database>, is_watched: bool) -> Result<()> {
+    fn keep_awake(&mut self, database: &Arc<Database>, is_watched: bool) {
         if !is_watched || !database.has_events() || database.capture.needs_waking() {
-            database.capture.wake()?;
+            self.wake(database);
         }
-        Ok(())
     }
 
     fn check_sleep(&mut self, database: &Arc<Database>) -> bool {

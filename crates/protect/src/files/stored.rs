@@ -411,10 +411,11 @@ fn while_syncing<T>(root: &Path, download: impl FnOnce() -> Result<T, Error>) ->
         sync_file_system(root)
     };
     std::thread::scope(|scope| {
-        let syncing = std::thread::Builder::new().spawn_scoped(scope, sync).map_err(Error::no_thread)?;
+        let syncing = std::thread::Builder::new().spawn_scoped(scope, sync);
         let result = download();
         drop(running);
-        syncing.join().expect("a sync does not panic").map_err(Error::io(format!("cannot sync {}", root.display())))?;
+        let synced = syncing.map_or_else(|_| sync_file_system(root), |it| it.join().expect("a sync does not panic"));
+        synced.map_err(Error::io(format!("cannot sync {}", root.display())))?;
         result
     })
 }

@@ -68,10 +68,9 @@ impl Host for SimulatedHost {
         Ok(Some(Rc::new(RefCell::new(Capture::new(&self.store, &disk, file, self.program.random.next_u64())))))
     }
 
-    fn wake(&mut self, capture: &Handle) -> Result<()> {
+    fn wake(&mut self, capture: &Handle) {
         self.trace.push("wake");
         capture.borrow_mut().is_asleep = false;
-        Ok(())
     }
 
     fn try_sleep(&mut self, capture: &Handle) -> bool {

@@ -16,6 +16,7 @@ use crate::remote::repair::{self, RepairError, SCHEMA_COOKIE};
 use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::machine::Condition;
 use crate::remote::replicator::report::Report as Trouble;
+use crate::remote::replicator::threads::Pool;
 use crate::remote::replicator::{ConnectOptions, Replication, SyncedError};
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
 use highwater_api::copies::{Intent, Report, Role};
@@ -256,6 +257,7 @@ impl Rollback {
         let mut acknowledged = start.acknowledged;
         let mut progressed_at = Instant::now();
         loop {
+            Pool::shared().help_if_starved();
             let waited = replication.wait(point, Some(REPORT_INTERVAL));
             let state = replication.snapshot();
             match waited {

@@ -1,9 +1,11 @@
 // Injects faults into a process through LD_PRELOAD.
 // KILL_AT=N kills it after its Nth change of a directory entry. While the file FULL_FLAG exists, files below a
-// `-capture` directory cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced.
+// `-capture` directory cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced. While the file
+// THREAD_FLAG exists, no thread starts.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
+#include <pthread.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -46,4 +48,9 @@ int fdatasync(int file) {
         return -1;
     }
     return REAL(fdatasync)(file);
+}
+
+int pthread_create(pthread_t *thread, const pthread_attr_t *attributes, void *(*body)(void *), void *input) {
+    const char *flag = getenv("THREAD_FLAG");
+    return flag && access(flag, F_OK) == 0 ? EAGAIN : REAL(pthread_create)(thread, attributes, body, input);
 }

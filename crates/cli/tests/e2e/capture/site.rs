@@ -128,11 +128,14 @@ impl Site {
 
     /// Compiles `faults.c`, and returns the value for `LD_PRELOAD`.
     pub fn faults(&self) -> PathBuf {
-        let library = self.path("faults.so");
-        let arguments = ["-shared", "-fPIC", "-o", text(&library), "-xc", "-", "-ldl"];
-        ProcessOutput::of(program("cc").args(arguments), include_bytes!("faults.c")).ok();
-        library
+        compile_faults(self.path("faults.so"))
     }
+}
+
+pub fn compile_faults(library: PathBuf) -> PathBuf {
+    let arguments = ["-shared", "-fPIC", "-o", text(&library), "-xc", "-", "-ldl"];
+    ProcessOutput::of(program("cc").args(arguments), include_bytes!("faults.c")).ok();
+    library
 }
 
 /// Puts a copy of `from` in the place of `to`, with new inodes.

@@ -8,6 +8,7 @@ use crate::files::cut::{Cutter, JobResult, run_jobs};
 use crate::files::handover::ANNOUNCE_INTERVAL;
 use crate::files::store::writer::Lease;
 use crate::files::system::now_ms;
+use highwater_parallel::spawn_with;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -91,7 +92,10 @@ impl Background {
                 ));
                 barrier.wake_cutter();
             };
-            std::thread::Builder::new().name("uploads".into()).spawn(work).map_err(Error::no_thread)?;
+            if let Err((error, work)) = spawn_with("uploads", work, |work| work()) {
+                log!("warning: responses wait for a large upload: {}", Error::no_thread(error));
+                work();
+            }
         }
         Ok(finished)
     }

@@ -232,6 +232,19 @@ impl Pool {
         }
     }
 
+    /// Runs a task that is due on this thread, if the pool can start none. The caller may block for a whole request.
+    pub(crate) fn help_if_starved(&'static self) {
+        let mut state = self.lock();
+        self.fire_timers(&mut state, Instant::now());
+        if state.threads > 0 {
+            return;
+        }
+        let Some(task) = state.ready.pop_front().and_then(|task| task.upgrade()) else { return };
+        task.schedule().lock().queued = false;
+        drop(state);
+        self.run_or_wake(&task, || task.run());
+    }
+
     fn ensure_thread(&'static self, state: &mut State) {
         if state.threads == 0 {
             self.spawn(state);
@@ -437,6 +450,17 @@ mod tests {
             again(pool, &task);
             eventually("a run", || counting.runs.load(Ordering::SeqCst) == 1);
         }
+    }
+
+    #[test]
+    fn caller_runs_a_task_that_gets_no_thread() {
+        let pool: &'static Pool = Box::leak(Box::new(Pool::new("test")));
+        let counting: Arc<Counting> = Arc::default();
+        crate::sys::spawn::failures::set(u32::MAX);
+        pool.wake(&(Arc::clone(&counting) as Arc<dyn Task>));
+        pool.help_if_starved();
+        crate::sys::spawn::failures::set(0);
+        assert_eq!(counting.runs.load(Ordering::SeqCst), 1);
     }
 
     /// Blocks until the test unlocks `gate`.

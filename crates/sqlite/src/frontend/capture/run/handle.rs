@@ -1,6 +1,5 @@
 //! The interface of one captured database.
 
-use super::follower;
 use super::queue::{Queue, Shared};
 use super::succession;
 use super::thread::Thread;
@@ -20,6 +19,7 @@ use crate::frontend::capture::setup::Setup;
 use crate::frontend::capture::start::Started;
 use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
+use crate::remote::replicator::threads::Pool;
 use crate::sys::guard::lock;
 use highwater_base::Millis;
 use highwater_client::code::Code;
@@ -122,6 +122,7 @@ impl Capture {
         folder_lock: Arc<dyn File>,
         ready: Option<(Mirror, Image)>,
     ) -> Result<Self> {
+        let starts_asleep = ready.is_some() && context.setup.as_ref().is_some_and(|setup| setup.starts_asleep);
         let (shared, unchecked, first_lsn) = match ready {
             None => (Arc::new(Shared::new(&context, Machine::unopened())), None, 0),
             Some((mirror, image)) => {
@@ -132,10 +133,6 @@ impl Capture {
                 let mut queue = lock(&shared.queue);
                 queue.source = Some(image.source.clone());
                 queue.page_size = image.page_size;
-                queue.is_asleep = context.setup.as_ref().is_some_and(|setup| setup.starts_asleep);
-                if !queue.is_asleep {
-                    follower::start(&shared, &queue)?;
-                }
                 drop(queue);
                 (shared, image.is_unchecked.then_some(image), first_lsn)
             }
@@ -144,19 +141,24 @@ impl Capture {
         super::open_gate::remove_mark(&context);
         worker.unchecked = unchecked;
         worker.publish_access();
-        let is_asleep = lock(&shared.queue).is_asleep;
-        let worker = Mutex::new(if is_asleep { Thread::Asleep(worker) } else { Thread::Running(worker.spawn()?) });
-        Ok(Self {
+        lock(&shared.queue).is_asleep = true;
+        let capture = Self {
             parent: Identity::at(&context.source.parent()),
             context,
             shared,
-            worker,
+            worker: Mutex::new(Thread::Asleep(worker)),
             first_lsn,
             started: Started::Empty,
             requested_lsn: AtomicU64::new(0),
             hold_reported_at: Mutex::new(None),
             folder_lock: Mutex::new(Some(folder_lock)),
-        })
+        };
+        let woken = if starts_asleep { Ok(()) } else { capture.wake() };
+        // Only a directory tries again to wake its databases.
+        if capture.context.root().is_none() {
+            woken?;
+        }
+        Ok(capture)
     }
 
     /// What monitoring needs. It makes no request.
@@ -427,6 +429,7 @@ impl Capture {
     fn await_stream(&self, lsn: u64) {
         let Some(mirror) = self.shared.mirror.get() else { return };
         self.request(mirror, lsn, Duration::MAX);
+        Pool::shared().help_if_starved();
         drop(mirror.replication.wait_until(HOLD_POLL, |_| mirror.engine.meta().acknowledged_lsn >= lsn));
     }
 
@@ -448,10 +451,10 @@ impl Capture {
     /// As [`Self::finish`].
     pub fn finish_within(&self, timeout: Duration) -> Result<Finished> {
         self.begin_finish();
-        let captured = self.wake().and_then(|()| match lock(&self.worker).join() {
+        let captured = match self.run_to_end() {
             Some(Exit::Ended(result)) => result,
             _ => Err(self.context.error(Code::Internal, "is no longer captured")),
-        });
+        };
         let Some(mirror) = self.shared.mirror.get() else {
             return captured.map(|()| Finished { commits: 0, lsn: 0 });
         };

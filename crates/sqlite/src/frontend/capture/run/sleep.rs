@@ -7,10 +7,11 @@ use super::follower;
 use super::handle::Capture;
 use super::queue::Queue;
 use super::thread::Thread;
-use super::worker::Exit;
+use super::worker::{Exit, Worker};
 use crate::frontend::capture::context::Result;
 use crate::local::engine::shared_file;
 use crate::sys::guard::lock;
+use highwater_parallel::spawn_with;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -84,7 +85,7 @@ impl Capture {
 
     /// Starts the threads again, if it sleeps.
     /// # Errors
-    /// A thread cannot be started. Capture cannot continue then.
+    /// A thread cannot be started. It is then not protected, and [needs waking](Self::needs_waking) again.
     pub fn wake(&self) -> Result<()> {
         let mut thread = lock(&self.worker);
         let worker = match std::mem::replace(&mut *thread, Thread::Ended) {
@@ -98,12 +99,35 @@ impl Capture {
             mirror.replication.unwatch();
         }
         let mut queue = lock(&self.shared.queue);
+        *thread = match spawn_with("highwater-capture", worker, Worker::run) {
+            Ok(running) => Thread::Running(running),
+            Err((cause, mut worker)) => {
+                drop(queue);
+                let error = worker.report_no_thread(&cause);
+                *thread = Thread::Asleep(worker);
+                return Err(error);
+            }
+        };
         queue.is_asleep = false;
         queue.idle_rounds = 0;
-        *thread = Thread::Running(worker.spawn().map_err(|error| self.context.naming_file(error.into()))?);
         // Without a follower, the worker's own polls miss more logs.
         drop(follower::start(&self.shared, &queue));
         Ok(())
+    }
+
+    /// Waits for the end of a worker that was told to finish. One that sleeps runs on this thread.
+    pub(super) fn run_to_end(&self) -> Option<Exit> {
+        let mut thread = lock(&self.worker);
+        match std::mem::replace(&mut *thread, Thread::Ended) {
+            Thread::Asleep(worker) => {
+                if let Some(mirror) = self.shared.mirror.get() {
+                    mirror.replication.unwatch();
+                }
+                lock(&self.shared.queue).is_asleep = false;
+                Some(worker.run())
+            }
+            mut other => other.join(),
+        }
     }
 
     fn is_settled(&self, queue: &mut Queue) -> bool {

@@ -26,7 +26,6 @@ use crate::sys::guard::lock;
 use highwater_client::code::{Class, Code, Coded as _};
 use std::io;
 use std::sync::{Arc, PoisonError};
-use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 /// The longest sleep, which also keeps a deadline of "never" within the clock's range.
@@ -67,6 +66,8 @@ pub(crate) struct Worker {
     flush_ticket: Option<u64>,
     /// Why capture is paused, until it resumes.
     pause: Option<CaptureError>,
+    /// Why it could not be woken.
+    thread_error: Option<Condition>,
     /// What the status shows.
     saved_condition: Option<Condition>,
     /// The next start has been told to distrust the source.
@@ -92,6 +93,7 @@ impl Worker {
             misplaced_at_lsn: None,
             flush_ticket: None,
             pause: None,
+            thread_error: None,
             saved_condition: None,
             saved_overwritten: false,
             unchecked: None,
@@ -109,21 +111,39 @@ impl Worker {
     }
 
     pub fn has_timed_work(&self) -> bool {
-        self.monitor.awaits_use()
+        self.thread_error.is_some()
+            || self.monitor.awaits_use()
             || self.access.will_retry()
             || self.source.as_ref().is_some_and(|source| self.monitor.has_unnoted_use(&self.context, source))
     }
 
-    /// The thread ends once it was told to sleep, or was told to finish and has closed the source.
-    pub fn spawn(mut self: Box<Self>) -> io::Result<JoinHandle<Exit>> {
-        std::thread::Builder::new().name("highwater-capture".into()).spawn(move || {
-            let captured = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.capture()));
-            let result = captured.unwrap_or_else(|_| Err(self.context.error(Code::Internal, "is no longer captured")));
-            if result.is_ok() && lock(&self.shared.queue).is_asleep {
-                return Exit::Asleep(self);
-            }
-            Exit::Ended(self.end(result))
-        })
+    /// Returns once it was told to sleep, or was told to finish and has closed the source.
+    pub fn run(mut self: Box<Self>) -> Exit {
+        if self.thread_error.take().is_some() {
+            self.context.notice("it has a thread again");
+            self.save_condition();
+        }
+        let captured = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| self.capture()));
+        let result = captured.unwrap_or_else(|_| Err(self.context.error(Code::Internal, "is no longer captured")));
+        if result.is_ok() && lock(&self.shared.queue).is_asleep {
+            return Exit::Asleep(self);
+        }
+        Exit::Ended(self.end(result))
+    }
+
+    /// Shows in the verdict that it is needed and has no thread.
+    pub fn report_no_thread(&mut self, cause: &io::Error) -> CaptureError {
+        let text = format!(
+            "is not captured until a thread can be started: {cause}. Raise the limit on tasks (TasksMax, --pids-limit or \
+             ulimit -u)"
+        );
+        let error = self.context.error(Code::Io, text);
+        if self.thread_error.is_none() {
+            (self.context.options.report)(Event::Paused(error.to_string()));
+        }
+        self.thread_error = Some(Condition::of(&error));
+        self.save_condition();
+        error
     }
 
     fn end(&self, result: Result<()>) -> Result<()> {
@@ -382,7 +402,7 @@ impl Worker {
             self.monitor.check_kept_lock(&self.context, source);
         }
         let Monitor { silence, hidden_log, kept_lock, warning, .. } = &self.monitor;
-        let observed = [silence, hidden_log, kept_lock, warning].into_iter().flatten().next();
+        let observed = [&self.thread_error, silence, hidden_log, kept_lock, warning].into_iter().flatten().next();
         let condition = self.pause.as_ref().map(Condition::of).or_else(|| observed.cloned());
         let overwritten = self.is_overwritten();
         self.show_condition(condition.clone());

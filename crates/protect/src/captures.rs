@@ -154,11 +154,8 @@ impl Captures {
             {
                 log!("another machine is starting, and waits for this one's last files");
                 files.begin_handover();
-                // Not as a failure, so that the databases are followed until the program has ended. Many programs take
-                // a second SIGTERM as an order to skip their graceful stop.
-                if !crate::supervisor::is_stopping() {
-                    (self.driver.locked().host.stop_program)();
-                }
+                // Not as a failure, so that the databases are followed until the program has ended.
+                (self.driver.locked().host.stop_program)();
             }
         }
     }

@@ -119,9 +119,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         drop(ended.recv());
         Exit::Stopped
     } else {
-        // In a handover, what the program writes as it ends is still protected.
-        let grace = || if captures.has_successor() { config.options.timeout.max(STOP_GRACE) } else { STOP_GRACE };
-        run_command(supervisor, &config.command, &grace, ended, finished)?
+        run_command(supervisor, config, &captures, ended, finished)?
     };
     // Its advice assumes that the next start is here.
     let _stopping = (!captures.has_successor()).then(|| notices::explain_slow_stop(config, &captures));
@@ -141,11 +139,11 @@ fn setup(config: &Config, directory: Option<&Directory>) -> Setup {
     setup
 }
 
-/// If capture stops, the command gets `grace` between SIGTERM and SIGKILL.
+/// If capture stops, the command gets SIGTERM, and SIGKILL after a grace period.
 fn run_command(
     supervisor: &Supervisor,
-    command: &[OsString],
-    grace: &(dyn Fn() -> Duration + Sync),
+    config: &Config,
+    captures: &Captures,
     ended: Receiver<End>,
     finished: impl FnOnce(),
 ) -> Result<Exit, Error> {
@@ -155,24 +153,28 @@ fn run_command(
         }
         log!("capture has stopped; stopping the command");
         let started = Instant::now();
-        let (mut is_terminated, mut exit) = (false, Exit::Stopped);
+        // In a handover, what the program writes as it ends is still protected.
+        let grace = if captures.has_successor() { config.options.timeout.max(STOP_GRACE) } else { STOP_GRACE };
+        // Many programs take a second SIGTERM as an order to skip their graceful stop.
+        let mut is_terminated = captures.has_successor() && supervisor::is_stopping();
+        let mut exit = if is_terminated { None } else { Some(Exit::Stopped) };
         loop {
             // Capture can stop before the command has been started.
             if !is_terminated {
                 is_terminated = supervisor.signal(libc::SIGTERM);
-            } else if started.elapsed() >= grace() {
+            } else if started.elapsed() >= grace {
                 supervisor.signal(libc::SIGKILL);
-                exit = Exit::Killed;
+                exit = Some(Exit::Killed);
             }
             if matches!(ended.recv_timeout(STOP_POLL), Ok(End::Finished)) {
-                return Some(exit);
+                return exit;
             }
         }
     };
     std::thread::scope(|scope| {
         let watcher = Builder::new().spawn_scoped(scope, watch).map_err(Error::no_thread)?;
         // A process that the command leaves behind would write without protection.
-        let status = supervisor.run_and_stop_if(command, || true);
+        let status = supervisor.run_and_stop_if(&config.command, || true);
         finished();
         Ok(watcher.join().ok().flatten().unwrap_or(Exit::Status(status)))
     })

@@ -118,7 +118,7 @@ impl Inventory {
             }
             inventory.uncovered.insert(path, reason);
         }
-        inventory.files = directory.canonicalize()?.ancestors().find_map(Status::of);
+        inventory.files = directory.canonicalize()?.ancestors().find_map(Status::checked);
         if inventory.files.is_some() {
             // The catalog also has the SQLite files that capture has not taken.
             inventory.uncovered.retain(|path, reason| match reason {

@@ -157,8 +157,7 @@ impl Frame {
 /// For fuzzing: whatever decodes as a frame or as a payload must encode to the same payload.
 /// # Panics
 /// If it does not.
-#[doc(hidden)]
-pub fn check_decoding(data: &[u8]) {
+pub(crate) fn check_decoding(data: &[u8]) {
     let data = Bytes::copy_from_slice(&data[..data.len().min(PAYLOAD_BYTES_MAX)]);
     if let Ok(Some((frame, length))) = Frame::decode(&data) {
         assert_eq!(frame.encode()[HEADER_BYTES..], data[HEADER_BYTES..length]);

@@ -28,7 +28,6 @@ mod system;
 #[cfg(test)]
 mod tests;
 
-pub use format::check_decoding;
 pub use local::folder::Status;
 pub use stored::{Contents, Report, Revision, Stored, Takeover, is_catalog};
 
@@ -36,3 +35,10 @@ pub(crate) use handover::Handover;
 pub(crate) use local::disk::Disk;
 pub(crate) use opening::{Opening, Remembered};
 pub(crate) use running::{Members, Membership, Running};
+
+/// For the fuzzer: runs each of this module's parsers on `data`.
+#[doc(hidden)]
+pub fn check_decoding(data: &[u8]) {
+    format::check_decoding(data);
+    assert!(local::mappings::parse(data).all(|mapping| mapping.path.is_absolute()));
+}

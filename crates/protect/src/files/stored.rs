@@ -247,15 +247,14 @@ impl Stored {
         let Contents { paths, pending, incomplete, whole_time_ms, .. } = self.contents();
         let mut report = Report { paths, pending, incomplete, whole_time_ms, ..Report::default() };
         if let Some(root) = root {
-            let Record { url, excluded, logs, .. } = Record::of(root).unwrap_or_default();
-            let mut disk = Disk { root: root.canonicalize()?, excluded, ..Disk::default() };
-            disk.leave_out_bucket(&url);
+            let record = Record::of(root).unwrap_or_default();
+            let disk = record.disk(&root.canonicalize()?);
             let is_running = Status::of(root).is_some_and(|status| status.running);
             let survey = Survey::of(&disk, &parse_all(databases), &self.catalog, &Index::default(), &self.options)?;
             // The end of a log may lag while `protect` runs, but its stored part must be equal.
             let is_lagging_log = |name: &Name| {
                 is_running
-                    && is_excluded(&logs, name.path())
+                    && is_excluded(&record.logs, name.path())
                     && disk.extends(name, &survey.scan.paths[name], &self.catalog.entries[name].content)
             };
             for (name, finding) in &survey.findings {

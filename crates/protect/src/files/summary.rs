@@ -2,6 +2,7 @@
 
 use crate::files::catalog::{Catalog, HandoverId};
 use crate::files::cut::Pending;
+use crate::files::local::mappings;
 use crate::files::losses;
 use crate::files::name::Name;
 use crate::files::system::now_ms;
@@ -61,11 +62,7 @@ fn condition(pending: &Pending, may_pause: bool) -> Option<Condition> {
         return Some(Condition::coded(Code::FilesBusy, text));
     }
     if let Some(name) = pending.mapped.first() {
-        let text = format!(
-            "{name} can be written through a memory mapping, which the gate cannot see. Turn that off in the program, \
-             accept the lag with --files-log, or use --exclude"
-        );
-        return Some(Condition::coded(Code::FilesMapped, text));
+        return Some(mappings::condition(name));
     }
     if let Some(name) = pending.first_changing() {
         let text =

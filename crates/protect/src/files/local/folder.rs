@@ -1,6 +1,8 @@
 //! `.highwater/`: what the directory records of its last run, its status, and the files that a start has set aside.
 
+use super::disk::Disk;
 use super::index::Index;
+use super::mappings;
 use super::plan::LastRun;
 use crate::error::{Error, Result};
 use crate::files::catalog::WriterId;
@@ -107,6 +109,13 @@ fn identity(path: &Path) -> Option<(u64, u64)> {
 }
 
 impl Record {
+    /// The directory as that run has covered it.
+    pub fn disk(&self, root: &Path) -> Disk {
+        let mut disk = Disk { root: root.to_owned(), excluded: self.excluded.clone(), ..Disk::default() };
+        disk.leave_out_bucket(&self.url);
+        disk
+    }
+
     /// A damaged record counts as a missing one.
     pub fn of(root: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(root.join(PRIVATE_FOLDER).join(PRIVATE_RECORD)).ok()?).ok()
@@ -128,6 +137,15 @@ impl Status {
             Self { url, running, closed: !running && closed_ms.is_some(), lost, ..published.unwrap_or_else(starting) };
         if !running {
             status.condition = Some("protect is not running".to_owned());
+        }
+        Some(status)
+    }
+
+    /// Like [`Self::of`], and looks for the mappings that `protect` has yet to find.
+    pub(crate) fn checked(root: &Path) -> Option<Self> {
+        let (mut status, record) = Self::of(root).zip(Record::of(root))?;
+        if status.condition.is_none() {
+            status.condition = mappings::check(&record.disk(root), &record.logs).map(|condition| condition.message);
         }
         Some(status)
     }

@@ -7,6 +7,7 @@ pub(crate) mod disk;
 pub(crate) mod folder;
 pub(crate) mod index;
 pub(crate) mod install;
+pub(crate) mod mappings;
 pub(crate) mod mounts;
 pub(crate) mod plan;
 pub(crate) mod spool;

@@ -312,7 +312,7 @@ impl Cutting {
         self.look_for_changes(usize::MAX);
         self.cutter.begin_closing();
         if !self.cutter.pending.mapped.is_empty() {
-            mappings::follow(&mut self.cutter, &mappings::scan());
+            mappings::follow(&mut self.cutter, &crate::files::local::mappings::scan());
         }
         self.follow_retention();
         self.store_the_rest()?;

@@ -33,6 +33,8 @@ const FINISH_POLL: Duration = Duration::from_millis(5);
 
 pub(crate) struct Running {
     shared: Arc<Shared>,
+    /// The patterns of an explicit `--files-log`.
+    logs: Vec<String>,
     /// How the cuts have ended.
     result: Arc<OnceLock<Result<()>>>,
 }
@@ -55,7 +57,8 @@ impl Running {
             lost_chunks: Mutex::default(),
             is_damaged: false.into(),
         };
-        Self { shared: Arc::new(shared), result: Arc::default() }
+        let logs = if opening.config.has_default_logs() { Vec::new() } else { opening.config.logs.clone() };
+        Self { shared: Arc::new(shared), logs, result: Arc::default() }
     }
 
     pub fn start(&self, opening: Opening, members: Arc<dyn Members>, retention: Option<Retention>) -> Result<()> {
@@ -88,7 +91,7 @@ impl Running {
 
     /// Why the files are not all protected.
     pub fn condition(&self) -> Option<Condition> {
-        self.shared.condition()
+        self.shared.condition().or_else(|| crate::files::local::mappings::check(&self.barrier().disk, &self.logs))
     }
 
     /// The paths that are stored, and those that are pending.
@@ -138,7 +141,7 @@ impl Running {
             }
         }
         let result = self.result.get().cloned().unwrap_or_else(|| {
-            let cause = self.condition().map(|it| format!(" ({})", it.message)).unwrap_or_default();
+            let cause = self.shared.condition().map(|it| format!(" ({})", it.message)).unwrap_or_default();
             let text =
                 format!("{} has unsent files{cause}; the next start here sends them", barrier.disk.root.display());
             Err(Error::Capture(Condition::coded(Code::SyncedTimeout, text)))
@@ -146,7 +149,8 @@ impl Running {
         self.shared.publish();
         barrier.is_lifted.store(result.is_ok(), SeqCst);
         barrier.abandon();
-        let condition = self.shared.last_mark.get().map_or_else(|| self.condition(), |it| it.summary.condition.clone());
+        let condition =
+            self.shared.last_mark.get().map_or_else(|| self.shared.condition(), |it| it.summary.condition.clone());
         match (&result, condition) {
             (Ok(()), Some(condition)) => log!("warning: {}", condition.message),
             (Ok(()), None) => {

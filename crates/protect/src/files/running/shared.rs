@@ -5,6 +5,7 @@ use super::pause::Pauses;
 use crate::error::Error;
 use crate::files::barrier::Barrier;
 use crate::files::local::folder::{Folder, Status};
+use crate::files::local::mappings::Mapping;
 use crate::files::summary::Summary;
 use crate::member::Database;
 use highwater_base::Lock as _;
@@ -51,7 +52,7 @@ pub(super) struct Shared {
     /// `None` without `--files-pause`.
     pub pauses: Option<Pauses>,
     /// A scan for writable mappings that the cuts have not seen yet.
-    pub mappings: Mutex<Option<BTreeSet<(u64, String)>>>,
+    pub mappings: Mutex<Option<BTreeSet<Mapping>>>,
     /// A new machine has asked this run to stop.
     pub has_successor: AtomicBool,
     pub last_mark: OnceLock<LastMark>,

@@ -112,8 +112,8 @@ os.remove('data/pid')
 ",
         insert(2)
     );
-    let gated = run_python(&place, "", &program);
-    await_verdict(&place, "files_mapped");
+    let mut gated = run_python(&place, "", &program);
+    gated.capture.wait_for("files_mapped");
     assert_eq!(place.sql("URL new/", "new/renamed.db", ROWS).ok(), "1,2\n");
     gated.capture.ends(100, "fenced");
     assert!(!place.path("new/app.db").exists());
@@ -129,16 +129,23 @@ fn a_writable_mapping_is_reported_and_its_writes_are_stored_afterwards() {
     write(&place, "data/lock.mdb", "old");
     let program = "
 import mmap, os, time
+while not os.path.exists('map'):
+    time.sleep(0.02)
 lock, data = (mmap.mmap(os.open(f'data/{name}.mdb', os.O_RDWR), 0) for name in ('lock', 'blocks'))
 data[:] = b'one'
+open('mapped', 'w')
 while not os.path.exists('rest'):
     time.sleep(0.02)
 data[:] = b'two'
 data.close()
 time.sleep(1000)
 ";
-    let gated = run_python(&place, "", program);
-    await_verdict(&place, "files_mapped: blocks.mdb");
+    let mut gated = run_python(&place, "", program);
+    await_protection(&place);
+    write(&place, "map", "");
+    wait_for("the mapping", || read(&place, "mapped"));
+    place.run("db status --check data").fails(5, &["files_mapped: blocks.mdb"]);
+    gated.capture.wait_for("files_mapped: blocks.mdb");
     confirm(&gated);
     write(&place, "rest", "");
     await_protection(&place);

@@ -57,6 +57,11 @@ pub trait Announcer: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// For each relay that may or may not have the latest events, the reason and how to find out.
+    fn notices(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     /// Asks the relay with this URL about an account, and waits for the response. `None` if it is not configured.
     fn look_up(&self, _relay: &str, _did: &str) -> Option<Lookup> {
         None

@@ -98,6 +98,7 @@ pub(crate) fn service_facts(status: &Value) -> ServiceFacts {
         facts.pds.faults = pds.scrub.faults;
         facts.pds.identity_warnings = pds.warnings;
         facts.pds.relay_problems = items(&status["pds"]["relay_problems"]).map(text).collect();
+        facts.pds.relay_notices = items(&status["pds"]["relay_notices"]).map(text).collect();
         if pds.restore.is_some() {
             facts.pds.unannounced = pds.accounts.unannounced;
         }

@@ -111,6 +111,7 @@ kinds! {
     QUEUE_STALLED = Kind::new("queue_stalled", Notice, "highwater queue list").reported();
     MESSAGES_EXPIRED = Kind::new("messages_expired", Notice, "highwater queue list").reported();
     PDS_ACCOUNT_LIMIT = Kind::new("pds_account_limit", Notice, "highwater pds check-relay").reported();
+    PDS_RELAY_UNCONFIRMED = Kind::new("pds_relay_unconfirmed", Notice, "highwater pds announce --force").reported();
     REHEARSAL = Kind::new("rehearsal", Notice, "highwater restore --help");
     SEND_LIMIT_NEAR = Kind::new("send_limit_near", Notice, "highwater queue list").reported();
     DEAD_LETTERS = Kind::new("dead_letters", Notice, "highwater queue list").reported();

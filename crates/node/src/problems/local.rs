@@ -143,6 +143,8 @@ pub struct PdsFacts {
     pub identity_warnings: Vec<String>,
     /// Why configured relays do not read it. Each message has its relay's URL.
     pub relay_problems: Vec<String>,
+    /// Why it is unknown whether configured relays read it, in the same form.
+    pub relay_notices: Vec<String>,
     /// The accounts that configured relays count. It is 0 without any relay.
     pub relay_accounts: u64,
     /// The setting `pds.account_limit`.
@@ -381,10 +383,14 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
         let message = format!("the PDS was restored, and relays have not been told about {count} accounts");
         list.add(&kind::PDS_UNANNOUNCED, "pds", message);
     }
-    for message in &pds.relay_problems {
-        // The list keeps one problem per kind and scope, so each relay needs its own scope.
-        let url = message.split(' ').find(|word| word.contains("://")).unwrap_or(message.as_str());
-        list.add(&kind::PDS_RELAY, format!("relay {url}"), message);
+    for (kind, messages) in
+        [(&kind::PDS_RELAY, &pds.relay_problems), (&kind::PDS_RELAY_UNCONFIRMED, &pds.relay_notices)]
+    {
+        for message in messages {
+            // The list keeps one problem per kind and scope, so each relay needs its own scope.
+            let url = message.split(' ').find(|word| word.contains("://")).unwrap_or(message.as_str());
+            list.add(kind, format!("relay {url}"), message);
+        }
     }
     if pds.relay_accounts > pds.account_limit {
         let message = format!(

@@ -147,10 +147,18 @@ struct Redundant {
     through: u64,
 }
 
+/// Why it cannot be known whether a relay has the latest events. An event or an accepted crawl request ends it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Doubt {
+    /// Every event is from an earlier release or a replaced server, which stored no cursors.
+    Inherited,
+}
+
 /// What is known of one relay.
 #[derive(Debug, Clone, Default)]
 pub struct Health {
     fault: Option<Fault>,
+    doubt: Option<Doubt>,
     /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
@@ -178,9 +186,15 @@ impl Health {
     pub fn load(state: &State, url: &str) -> Self {
         let ahead_at = stored_ahead(state, url);
         let newest = state.sequence.durable;
+        let introduction = Introduction::load(state, url);
+        let stored = stored_cursor(state, url);
+        let is_inherited = match stored {
+            Some(entry) => entry == Entry { word: "inherited", number: newest },
+            None => newest > 0 && introduction.may_predate_tracking(),
+        };
         // A new relay, an upgrade and a restore all begin with no event confirmed.
         let Entry { word, number: confirmed } =
-            stored_cursor(state, url).unwrap_or(Entry { word: "assumed", number: 0 });
+            stored.filter(|entry| entry.word != "inherited").unwrap_or(Entry { word: "assumed", number: 0 });
         let banned = (word == "banned").then_some(Fault::Banned);
         let unread = (word == "unread").then_some(Fault::Unread);
         let cursor = if word == "assumed" || confirmed == 0 {
@@ -198,7 +212,8 @@ impl Health {
             confirmed,
             overdue: if unread.is_some() { newest } else { 0 },
             newest,
-            introduction: Introduction::load(state, url),
+            doubt: is_inherited.then_some(Doubt::Inherited),
+            introduction,
             ..Self::default()
         }
     }
@@ -217,6 +232,7 @@ impl Health {
         let entry = match self.fault {
             Some(Fault::Banned) => Entry { word: "banned", number: known },
             Some(Fault::Unread) => Entry { word: "unread", number: known },
+            _ if self.doubt == Some(Doubt::Inherited) => Entry { word: "inherited", number: self.newest },
             _ if known == 0 => Entry { word: "assumed", number: self.confirmed },
             _ => Entry { word: "read", number: self.confirmed },
         };
@@ -230,6 +246,22 @@ impl Health {
         self.fault
     }
 
+    /// Why it is unknown whether a relay without a fault has the latest events. The text follows the relay's name.
+    #[must_use]
+    pub fn notice(&self) -> Option<&'static str> {
+        if self.fault.is_some() {
+            return None;
+        }
+        Some(match self.doubt? {
+            Doubt::Inherited => "has not reported what it has read since this PDS was upgraded or taken over",
+        })
+    }
+
+    fn activate(&mut self) {
+        self.phase = Phase::Active;
+        self.doubt = None;
+    }
+
     /// Whether to call `getHostStatus` now. Never before the first event, subscriber, check or crawl request.
     #[must_use]
     pub fn is_check_due(&self, now: u64) -> bool {
@@ -239,7 +271,7 @@ impl Health {
     /// Takes the newest event's number, and schedules a check if it has not had one.
     pub fn tick(&mut self, local: Local, newest: u64) {
         if newest > self.newest {
-            self.phase = Phase::Active;
+            self.activate();
         }
         // A relay that is behind or has a fault is being checked already.
         let is_watched = self.check_at.is_some() && (self.behind_since.is_some() || self.fault.is_some());
@@ -257,7 +289,7 @@ impl Health {
         // A startup dials no relay. It need not, because none can recover without subscribing.
         if local.subscribed {
             self.check_at = self.check_at.or(Some(local.now + SETTLE_MS));
-        } else if local.now >= *self.behind_since.get_or_insert(local.now) + STALL_MS {
+        } else if self.doubt.is_none() && local.now >= *self.behind_since.get_or_insert(local.now) + STALL_MS {
             self.fault = self.fault.or(Some(Fault::Unread));
         }
     }
@@ -267,7 +299,7 @@ impl Health {
         self.last_crawl = Some(result);
         if result == Crawl::Accepted {
             self.check_at = Some(now + SETTLE_MS);
-            self.phase = Phase::Active;
+            self.activate();
             // The relay is alive, so it has really stopped reporting cursors.
             if self.last_check == Some(Evidence::Failure) {
                 self.cursor = Cursor::Unreported;
@@ -281,7 +313,7 @@ impl Health {
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
         self.introduction.checked(local, check);
         if newest > self.newest {
-            self.phase = Phase::Active;
+            self.activate();
         } else if self.phase == Phase::Unchecked {
             self.phase = Phase::Quiet;
         }
@@ -314,6 +346,11 @@ impl Health {
             self.cursor = if may_rest { Cursor::MayRest(cursor) } else { Cursor::Exact(cursor) };
         }
         self.confirmed = if is_behind { cursor.unwrap_or(known) } else { newest.max(local.seq) };
+        if !is_behind || cursor.is_some() {
+            self.doubt = None;
+        }
+        // No time counts against a relay that may have every event.
+        let is_behind = is_behind && self.doubt.is_none();
         if let Some(passed) = self.deadline.take_if(|deadline| local.now >= deadline.at) {
             self.overdue = passed.event;
         }
@@ -336,7 +373,7 @@ impl Health {
             (None, true) if cursor.is_some() => Some(local.now + SETTLE_MS),
             (None, true) => Some(since + STALL_MS),
             // A failed check may have hidden a cursor that is behind.
-            (None, false) => has_failed.then_some(local.now + BUSY_MS),
+            (None, false) => (has_failed || self.doubt.is_some()).then_some(local.now + BUSY_MS),
         };
     }
 

@@ -76,6 +76,9 @@ impl World {
     fn restart(&mut self) {
         let (fault, requests) = (self.health.fault(), self.requests);
         self.health = Health::load(&self.state, URL);
+        if self.health.notice().is_some() {
+            self.store();
+        }
         self.is_idle = true;
         self.monitor = Monitor::new(self.local().seq, false, false);
         (self.joins, self.has_stranger, self.relay.connection) = (0, false, None);
@@ -243,6 +246,8 @@ impl World {
 fn with_new_relay(seed: u64, condition: Condition) -> (World, SplitMix) {
     let mut world =
         World { seed, relay: Relay { condition, knows_host: true, ..Relay::default() }, ..World::default() };
+    let tracked = introduction::start_tracking(&world.state).expect("a new PDS");
+    world.state.values.set(&tracked, world.state.newest);
     world.send(0, false);
     world.restart();
     (world, SplitMix::new(seed))
@@ -377,7 +382,12 @@ fn startup_without_a_stored_cursor_finds_only_real_faults() {
             world.send(0, false);
             world.send(1, false);
             let events = world.events.len();
-            world.state.values = State::default().values;
+            if condition == GaveUp {
+                // A restore. After an upgrade, this relay cannot be told from one that has every event.
+                world.state.values.revoke_single_use();
+            } else {
+                world.state.values = State::default().values;
+            }
             world.restart();
             world.run(70, &mut random);
             assert_eq!((world.health.fault().is_some(), world.events.len()), (is_fault, events), "{condition:?}");
@@ -386,6 +396,35 @@ fn startup_without_a_stored_cursor_finds_only_real_faults() {
             world.run(70, &mut random);
             assert_eq!(world.health.fault().is_some(), is_fault, "{condition:?}");
             assert!(condition == Throttled || world.requests == requests, "{condition:?} is dialed again");
+        }
+    }
+}
+
+/// Regression: a minute without a subscriber after an upgrade was a fault, although the relay had every event.
+#[test]
+fn absent_relay_is_a_notice_from_an_upgrade_until_a_write() {
+    for condition in [Condition::GaveUp, Condition::Down, Condition::Removed] {
+        for seed in 0..20 {
+            let (mut world, mut random) = with_reading_relay(seed, 130);
+            let (events, requests) = (world.events.len(), world.requests);
+            world.relay.condition = condition;
+            world.state.values = State::default().values;
+            for _ in 0..2 {
+                world.restart();
+                world.run(300, &mut random);
+                assert_eq!((world.health.fault(), world.health.notice().is_some()), (None, true));
+            }
+            assert_eq!(world.requests, requests);
+            // Without a stored cursor, any subscriber passes for a relay that lacks the method.
+            if condition != Condition::Removed {
+                world.disturb(&mut random);
+                world.run(300, &mut random);
+            }
+            assert_eq!((world.health.fault(), world.events.len()), (None, events), "{condition:?}, seed {seed}");
+            world.send(0, false);
+            world.restart();
+            world.run(70, &mut random);
+            assert_eq!((world.health.fault(), world.health.notice()), (Some(Fault::Unread), None));
         }
     }
 }

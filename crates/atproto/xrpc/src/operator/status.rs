@@ -24,9 +24,10 @@ const POSITIONS: [&str; 6] = ["active", "suspended", "takendown", "deactivated",
 /// The status document.
 pub fn status(context: &Context, announcer: &dyn Announcer) -> Value {
     let mut status = json!(describe(context, announcer));
-    let problems = announcer.problems();
-    if !problems.is_empty() {
-        status["relay_problems"] = problems.into();
+    for (field, messages) in [("relay_problems", announcer.problems()), ("relay_notices", announcer.notices())] {
+        if !messages.is_empty() {
+            status[field] = messages.into();
+        }
     }
     status
 }

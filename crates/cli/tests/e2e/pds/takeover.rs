@@ -113,8 +113,12 @@ fn takeover_announces_only_a_commit_that_it_signs_again() {
         assert!(
             report["dropped_settings"]["PDS_BLOB_UPLOAD_LIMIT"].as_str().is_some_and(|why| why.contains("= 5 is not"))
         );
+        server.options = ["--pds-relays", "http://127.0.0.1:9"].map(str::to_owned).to_vec();
         server.restart();
         assert_eq!(newest(&server), seq);
+        if signer == 1 {
+            assert!(highwater(["status", "--url", &super::base(&server)]).ok().contains("pds_relay_unconfirmed"));
+        }
         let (status, head) = get(&server, &format!("com.atproto.sync.getLatestCommit?did={DID}"));
         assert_eq!((status, head["cid"] == commit), (200, signer == 1));
     }

@@ -67,6 +67,11 @@ impl Relay {
     fn lock_state(&self) -> MutexGuard<'_, RelayState> {
         self.state.locked()
     }
+
+    fn describe_notice(&self) -> Option<String> {
+        let notice = self.lock_state().health.notice()?;
+        Some(format!("{notice}. To find out whether it reads, run `highwater pds announce --force`"))
+    }
 }
 
 /// The configured relays.
@@ -145,6 +150,11 @@ impl Relays {
             let (this, context) = (Arc::clone(self), Arc::clone(context));
             std::thread::spawn(move || {
                 let relay = &this.relays[index];
+                // Records which events are inherited, so that a restart does not count later ones among them.
+                let health = relay.lock_state().health.clone();
+                if health.notice().is_some() {
+                    this.store(&relay.url, &health);
+                }
                 while this.host.ended().is_none() {
                     this.tick(relay, &context);
                     std::thread::sleep(TICK);
@@ -440,6 +450,15 @@ impl Announcer for Relays {
 
     fn problems(&self) -> Vec<String> {
         let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, self.describe_fault(relay)?));
+        self.relays.iter().filter_map(describe).collect()
+    }
+
+    fn notices(&self) -> Vec<String> {
+        // No relay is meant to read a rehearsal.
+        if rehearsal::check().is_err() {
+            return Vec::new();
+        }
+        let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, relay.describe_notice()?));
         self.relays.iter().filter_map(describe).collect()
     }
 

@@ -173,3 +173,13 @@ fn another_subscriber_does_not_stand_in_for_the_relay() {
         assert_eq!((health.fault(), health.take_introduction(1)), (Some(Fault::Unread), false), "{outcome:?}");
     }
 }
+
+#[test]
+fn inherited_events_match_the_golden_file() {
+    const URL: &str = "https://relay.test";
+    let mut state = State::default();
+    state.sequence.note(crate::sequence::Seq(10));
+    let value = Health::load(&state, URL).unstored_values(&state, URL).remove(0);
+    let line = format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
+    assert_eq!(line, include_str!("../../../golden/relay-inherited-1.txt"));
+}

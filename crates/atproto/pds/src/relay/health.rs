@@ -152,6 +152,8 @@ struct Redundant {
 enum Doubt {
     /// Every event is from an earlier release or a replaced server, which stored no cursors.
     Inherited,
+    /// Its cursor may rest, and it reports a takedown that is either its own or one whose end it has not read.
+    Takedown,
 }
 
 /// What is known of one relay.
@@ -254,6 +256,7 @@ impl Health {
         }
         Some(match self.doubt? {
             Doubt::Inherited => "has not reported what it has read since this PDS was upgraded or taken over",
+            Doubt::Takedown => "has taken down an account that is active here, or has not read the end of a takedown",
         })
     }
 
@@ -332,7 +335,8 @@ impl Health {
         self.last_check = Some(evidence);
         let has_failed = evidence == Evidence::Failure;
         let wanted = self.redundant.filter(|events| events.through == newest).map_or(newest, |events| events.after);
-        let known = self.cursor.seq().unwrap_or(0);
+        let previous = self.cursor.seq();
+        let known = previous.unwrap_or(0);
         let is_behind = match evidence {
             Evidence::Cursor(cursor) => cursor < wanted,
             Evidence::Failure => known < wanted,
@@ -346,7 +350,8 @@ impl Health {
             self.cursor = if may_rest { Cursor::MayRest(cursor) } else { Cursor::Exact(cursor) };
         }
         self.confirmed = if is_behind { cursor.unwrap_or(known) } else { newest.max(local.seq) };
-        if !is_behind || cursor.is_some() {
+        let has_new_cursor = cursor.is_some() && cursor != previous;
+        if !is_behind || has_new_cursor {
             self.doubt = None;
         }
         // No time counts against a relay that may have every event.
@@ -407,6 +412,14 @@ impl Health {
     pub fn found_current(&mut self, now: u64, cursor: u64) {
         self.redundant = Some(Redundant { after: cursor, through: self.newest });
         self.check_at = Some(now);
+    }
+
+    /// As [`Self::found_current`], except for accounts that it reports as taken down. This clears no fault.
+    pub fn found_takedown(&mut self) {
+        if self.fault.is_none() && self.phase == Phase::Quiet {
+            self.doubt = Some(Doubt::Takedown);
+            self.deadline = None;
+        }
     }
 
     /// The announcement of the accounts to this relay.

@@ -450,10 +450,12 @@ fn restart_looks_up_only_the_accounts_after_a_resting_cursor() {
     let account = create(&server, &[]);
     server.terminate();
     server.restart();
+    *relay.repo_response.lock().expect("intact") = (200, r#"{"active":false,"status":"takendown"}"#.to_owned());
     let _socket = subscribe(&server, "?cursor=4");
     wait_for("the checks of half a minute to begin", || relay.requests(4));
     let lookup = wait_for("a lookup", || relay.requests(1)?.into_iter().find(|request| request.starts_with("repo")));
     assert_eq!((lookup, super::newest(&server)), (format!("repo did={}", account.query()), 6));
+    wait_for("a notice of the takedown", || status(&server).ok().contains("pds_relay_unconfirmed").then_some(()));
 }
 
 /// Regression: a site that served a page at every path passed for a relay.

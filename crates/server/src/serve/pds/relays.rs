@@ -11,13 +11,13 @@ use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Ver
 use highwater_disk::SystemClock;
 use highwater_host::{Host, Refused};
 use highwater_node::data_dir::rehearsal;
+use highwater_pds::Fact;
 use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Check, Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
 use highwater_pds::relay::{
     CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction, is_transient, is_web_page,
 };
-use highwater_pds::{AccountId, Fact};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
 use serde_json::{Value, json};
@@ -211,15 +211,20 @@ impl Relays {
     fn look_up_unconfirmed(&self, relay: &Relay) {
         let Some(cursor) = relay.lock_state().health.cursor_to_look_up(self.clock.monotonic()) else { return };
         let Some(accounts) = self.host.accounts_after(cursor) else { return };
-        if accounts.into_iter().all(|(account, has_status_event)| self.is_current(relay, account, has_status_event)) {
+        let mut has_takedown = false;
+        for (account, has_status_event) in accounts {
+            let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return };
+            match self.look_up(&relay.url, row.did.as_str()) {
+                Some(lookup) if lookup.confirms(row.position(), row.head.map(|head| head.rev), has_status_event) => {}
+                Some(Lookup::Inactive(Some(status))) if status == "takendown" => has_takedown = true,
+                _ => return,
+            }
+        }
+        if has_takedown {
+            relay.lock_state().health.found_takedown();
+        } else {
             relay.lock_state().health.found_current(self.clock.monotonic(), cursor);
         }
-    }
-
-    fn is_current(&self, relay: &Relay, account: AccountId, has_status_event: bool) -> bool {
-        let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return false };
-        let Some(lookup) = self.look_up(&relay.url, row.did.as_str()) else { return false };
-        lookup.confirms(row.position(), row.head.map(|head| head.rev), has_status_event)
     }
 
     fn probe(&self, relay: &Relay) {

@@ -183,3 +183,22 @@ fn inherited_events_match_the_golden_file() {
     let line = format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
     assert_eq!(line, include_str!("../../../golden/relay-inherited-1.txt"));
 }
+
+/// Regression: a relay's own takedown of an account with an unconfirmed `#account` was taken for a stall.
+#[test]
+fn takedown_behind_a_resting_cursor_is_a_notice_until_a_probe_decides() {
+    for (cursor, fault) in [(9, Some(Fault::Unread)), (10, None)] {
+        let mut health = Health { phase: Phase::Unchecked, newest: 10, ..Health::default() };
+        check(&mut health, 0, "active", Some(9));
+        assert_eq!(health.cursor_to_look_up(30_000), Some(9));
+        health.found_takedown();
+        for second in [60, 600] {
+            assert_eq!(check(&mut health, second, "active", Some(9)), None);
+            assert!(health.notice().is_some() && !health.take_probe(second * 1_000));
+        }
+        health.crawl_requested(695_000, Crawl::Accepted);
+        assert_eq!(check(&mut health, 700, "active", Some(9)), None);
+        assert!(health.take_probe(730_000));
+        assert_eq!((check(&mut health, 760, "active", Some(cursor)), health.notice()), (fault, None));
+    }
+}

@@ -69,7 +69,7 @@ enum Reach {
     No,
     /// It reports that it has read nothing.
     Unproven,
-    /// It has accepted a crawl request and is active, which is all that a relay without cursors can tell.
+    /// It has accepted a crawl request, and is active or reports nothing. A relay without cursors can tell no more.
     Claimed,
     /// It has a cursor, from which it continues after any interruption.
     Certain,
@@ -89,6 +89,8 @@ pub struct Introduction {
     expected_at: Vec<u64>,
     needs_probe: bool,
     was_asked: bool,
+    /// It has served `getHostStatus` since startup, so a later 404 may come from a proxy for a dead relay.
+    has_reported: bool,
     wants_check: bool,
     check_from: u64,
 }
@@ -165,9 +167,14 @@ impl Introduction {
         self.wants_check = false;
         self.check_from = local.now + SETTLE_MS;
         if status.is_none() && cursor.is_none() {
-            // The relay lacks the method.
+            // The relay lacks the method, so its acceptance of a crawl request is the only evidence.
+            let is_expected = self.expected_at.first().is_some_and(|at| local.now >= *at);
+            if is_expected && local.subscribed && !self.has_reported {
+                self.reach = Reach::Claimed;
+            }
             return;
         }
+        self.has_reported = true;
         self.stage = Some(match self.stage {
             None | Some(Stage::New) if cursor > Some(local.seq) => Stage::Ahead,
             Some(Stage::Ahead) if cursor == Some(0) => Stage::New,
@@ -316,6 +323,18 @@ mod tests {
             introduction
                 .checked(at(0), Check::Reported(&Report { status: Some("active".into()), ..Report::default() }));
             assert_eq!(introduction.begin(1), is_announced);
+            introduction.expect_connection(0);
+        }
+    }
+
+    /// Regression: such a relay never heard of the accounts from before it connected, and counted as healthy.
+    #[test]
+    fn relay_without_the_method_is_told_once_after_a_crawl_request() {
+        let mut introduction = Introduction::load(&pds(true), URL);
+        for (second, joins, is_announced) in [(0, 1, false), (4, 1, false), (5, 0, false), (9, 1, true), (60, 2, false)]
+        {
+            introduction.checked(at(second), Check::Reported(&Report::default()));
+            assert_eq!(introduction.begin(joins), is_announced, "{second}");
             introduction.expect_connection(0);
         }
     }

@@ -260,6 +260,12 @@ impl Health {
         })
     }
 
+    /// Whether the relay is new, has read nothing, and has not been sent a crawl request since startup.
+    #[must_use]
+    pub fn awaits_first_crawl(&self) -> bool {
+        self.introduction.is_new() && self.confirmed == 0 && self.last_crawl.is_none()
+    }
+
     fn activate(&mut self) {
         self.phase = Phase::Active;
         self.doubt = None;

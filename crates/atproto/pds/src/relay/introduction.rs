@@ -116,6 +116,11 @@ impl Introduction {
         self.stage.is_none()
     }
 
+    /// Whether the relay has yet to hear of the accounts.
+    pub(super) fn is_new(&self) -> bool {
+        self.stage == Some(Stage::New)
+    }
+
     /// Whether the relay last reported that it has read nothing.
     pub(super) fn lacks_cursor(&self) -> bool {
         self.reach == Reach::Unproven

@@ -363,7 +363,9 @@ fn relay_that_connects_unasked_to_an_idle_pds_is_a_fault_until_it_is_asked() {
         let events = world.events.len();
         world.run(70, &mut random);
         assert_eq!((world.health.fault(), world.events.len()), (Some(Fault::Unread), events));
+        assert!(world.health.awaits_first_crawl());
         world.request_crawl();
+        assert!(!world.health.awaits_first_crawl());
         world.run(200, &mut random);
         assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS));
         world.restart();

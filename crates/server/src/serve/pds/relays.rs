@@ -358,6 +358,9 @@ impl Relays {
                  run `highwater pds announce --force` once it is back"
             ));
         }
+        if fault == Fault::Unread && relay.lock_state().health.awaits_first_crawl() {
+            return Some("has not been told of this PDS's accounts. Run `highwater pds announce --force`".to_owned());
+        }
         let subscribed = !self.host.status().subscribers.is_empty();
         let now = self.host.now();
         let events = self.host.state(|state| events_in_last_hour(&state.events, now));

@@ -96,6 +96,11 @@ impl App {
 
     /// Pushes an OAuth authorization request and consents to it. Returns the code and its PKCE verifier.
     fn authorize(&self, did: &str) -> (String, String) {
+        self.open_consent_form(did)()
+    }
+
+    /// As [`Self::authorize`], but returns a function that submits the form.
+    fn open_consent_form(&self, did: &str) -> impl Fn() -> (String, String) {
         let verifier = self.unique();
         let pushed = ok(answer(self.post("/oauth/par").send_form([
             ("client_id", CLIENT),
@@ -109,13 +114,22 @@ impl App {
         let page = self.agent.get(format!("{}/oauth/authorize", self.url));
         let mut page = page.query_pairs([("client_id", CLIENT), ("request_uri", uri)]).call().expect("a response");
         let (cookie, html) = (header(&page, "set-cookie"), page.body_mut().read_to_string().expect("a page"));
-        let csrf = html.split(r#"name="csrf" value=""#).nth(1).and_then(|rest| rest.split('"').next()).expect("a form");
-        let form =
-            [("request_uri", uri), ("csrf", csrf), ("decision", "allow"), ("identifier", did), ("password", PASSWORD)];
-        let request = self.post("/oauth/authorize").header("cookie", cookie.split(';').next().unwrap_or_default());
-        let location = header(&request.send_form(form).expect("a response"), "location");
-        let code = location.split(['?', '&']).find_map(|pair| pair.strip_prefix("code=")).expect("a code");
-        (code.to_owned(), verifier)
+        let uri = uri.to_owned();
+        move || {
+            let csrf =
+                html.split(r#"name="csrf" value=""#).nth(1).and_then(|rest| rest.split('"').next()).expect("a form");
+            let form = [
+                ("request_uri", uri.as_str()),
+                ("csrf", csrf),
+                ("decision", "allow"),
+                ("identifier", did),
+                ("password", PASSWORD),
+            ];
+            let request = self.post("/oauth/authorize").header("cookie", cookie.split(';').next().unwrap_or_default());
+            let location = header(&request.send_form(form).expect("a response"), "location");
+            let code = location.split(['?', '&']).find_map(|pair| pair.strip_prefix("code=")).expect("a code");
+            (code.to_owned(), verifier.clone())
+        }
     }
 
     fn token(&self, fields: &[(&str, &str)]) -> (u16, Value) {
@@ -189,6 +203,8 @@ fn sessions_and_spent_values_survive_the_loss_of_the_leader() {
     let spent_proof = app.write_proof(&tokens);
     ok(app.write(&tokens, &spent_proof));
     assert_eq!(rejection(app.write(&tokens, &spent_proof)), "401 invalid_dpop_proof");
+    let submit = app.open_consent_form(&alice.did);
+    let unseen_code = submit();
 
     lab.act("kill", leader);
     wait_for("a new leader", || (alice.try_write(&entry, "after", "text").0 == 200).then_some(()));
@@ -198,6 +214,9 @@ fn sessions_and_spent_values_survive_the_loss_of_the_leader() {
     let tokens = ok(app.refresh(&tokens));
     ok(app.write(&tokens, &app.write_proof(&tokens)));
     ok(app.refresh_password_session(&session));
+    let resubmitted = ok(app.redeem(&submit()));
+    assert_eq!(rejection(app.redeem(&unseen_code)), "400 invalid_grant");
+    ok(app.write(&resubmitted, &app.write_proof(&resubmitted)));
     ok(app.redeem(&unspent_code));
     assert_eq!(rejection(app.redeem(&spent_code)), "400 invalid_grant");
     assert_eq!(rejection(app.refresh(&spent_tokens)), "400 invalid_grant");

@@ -12,9 +12,10 @@ const CLIENTS = fileURLToPath(new URL(".", import.meta.url))
 
 export const QUEUE_SCOPES = "send,receive,manage"
 
-/** The code blocks of the manual's SQS page in one language. */
+/** The code blocks of the manual's SQS guide and reference in one language. */
 export function manual(language) {
-  const page = readFileSync(new URL("../../docs/queues/sqs.md", import.meta.url), "utf8")
+  const read = (path) => readFileSync(new URL(`../../docs/${path}`, import.meta.url), "utf8")
+  const page = read("queues/sqs.md") + read("reference/sqs.md")
   return [...page.matchAll(new RegExp(`\`\`\`${language}\n(.*?)\`\`\``, "gs"))].map((match) => match[1])
 }
 

@@ -1,4 +1,4 @@
-// The examples of docs/streams/clients.md, as a reader would run them.
+// The examples of docs/streams/quickstart.md, as a reader would run them.
 
 import assert from "node:assert/strict"
 import { spawn } from "node:child_process"
@@ -8,7 +8,7 @@ import { fileURLToPath } from "node:url"
 import { PYTHON, Server, atExit } from "../server.mjs"
 import { SOON_MS } from "./bed.mjs"
 
-const PAGE = fileURLToPath(new URL("../../docs/streams/clients.md", import.meta.url))
+const PAGE = fileURLToPath(new URL("../../docs/streams/quickstart.md", import.meta.url))
 const FOLDER = fileURLToPath(new URL("..", import.meta.url))
 
 let server

@@ -255,7 +255,7 @@ fn read(harness: &mut Harness, dids: &[(AccountId, Did)]) -> u64 {
     );
 }
 
-/// The relay's limits per host are those in docs/pds/monitoring.md.
+/// The relay's limits per host are those in docs/reference/running-a-pds.md.
 #[test]
 fn a_relay_reads_the_restore_of_a_thousand_accounts_within_two_minutes() {
     let (mut harness, dids, cursor) = restored(1_000, 1_000);

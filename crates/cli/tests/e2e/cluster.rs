@@ -128,7 +128,7 @@ fn live_readers_snapshots_expiry_and_backups_survive_a_leader_change() {
     for name in
         metrics.split(' ').filter(|word| word.starts_with("highwater_cluster_") || word.starts_with("highwater_peer_"))
     {
-        assert!(include_str!("../../../../docs/operations/monitoring.md").contains(name), "{name} is not documented");
+        assert!(include_str!("../../../../docs/reference/cluster.md").contains(name), "{name} is not documented");
     }
 
     let (backup, mut single) = (folder.path().join("backup"), Server::new(folder.path()));

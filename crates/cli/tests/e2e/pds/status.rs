@@ -65,7 +65,7 @@ fn metrics_page_matches_a_running_pds() {
     for (name, family) in metrics.iter().filter(|(name, _)| !of_accounts(name)) {
         assert_eq!(others.get(name), Some(family), "{name} is exported but not documented correctly");
     }
-    let runbooks = ["docs/reference/running-a-pds.md", "docs/operations/disk-full.md"];
+    let runbooks = ["docs/reference/running-a-pds.md", "docs/reference/server.md"];
     for runbook in runbooks {
         let text = fs::read_to_string(root.join(runbook)).expect("the page is there");
         let names = text.split('`').filter(|word| word.starts_with("highwater_") && !word.contains(' '));

@@ -57,10 +57,7 @@ fn a_message_is_sent_deduplicated_failed_redriven_and_acked() {
         .split(' ')
         .filter(|word| word.starts_with("highwater_queue_") || word.starts_with("highwater_spool_"))
     {
-        assert!(
-            include_str!("../../../../../docs/operations/monitoring.md").contains(name),
-            "{name} is not documented"
-        );
+        assert!(include_str!("../../../../../docs/reference/queues.md").contains(name), "{name} is not documented");
     }
 }
 

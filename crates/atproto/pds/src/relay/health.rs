@@ -392,9 +392,9 @@ impl Health {
     fn claims_to_read(&self, status: Option<&str>) -> bool {
         match status {
             Some(status) => matches!(status, "active" | "throttled"),
-            // Earlier releases did not store that it accepted a crawl request, and a startup makes none.
+            // A startup makes no crawl request, and only a new relay is known to need one.
             None if self.phase == Phase::Quiet && self.last_crawl.is_none() => {
-                self.fault.is_none() && self.introduction.may_predate_tracking()
+                self.fault.is_none() && !self.introduction.is_new()
             }
             None => self.last_crawl == Some(Crawl::Accepted),
         }

@@ -430,3 +430,17 @@ fn absent_relay_is_a_notice_from_an_upgrade_until_a_write() {
         }
     }
 }
+
+/// Regression: a restart forgot that such a relay had accepted a crawl request, so its latest events were unread.
+#[test]
+fn relay_without_the_method_stays_healthy_across_a_restart() {
+    let (mut world, mut random) = with_new_relay(0, Condition::WithoutStatus);
+    world.run(1, &mut random);
+    world.send(0, false);
+    world.request_crawl();
+    world.run(30, &mut random);
+    world.send(0, false);
+    world.restart();
+    world.run(130, &mut random);
+    assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS));
+}

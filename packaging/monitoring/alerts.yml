@@ -315,6 +315,11 @@ groups:
         for: 1h
         labels: {severity: info}
         annotations: {summary: "The PDS has more accounts than a relay may accept."}
+      - alert: HighwaterPdsRelayUnconfirmed
+        expr: max by (job, code) (highwater_problems{code="pds_relay_unconfirmed"}) > 0
+        for: 1h
+        labels: {severity: info}
+        annotations: {summary: "The PDS cannot tell whether a relay has its latest events."}
       - alert: HighwaterRehearsal
         expr: max by (job, code) (highwater_problems{code="rehearsal"}) > 0
         for: 1h

@@ -65,8 +65,11 @@ impl Handle {
         }
     }
 
-    fn append_unowned(&self, append: &Append<'_>) -> Result<u64> {
-        let end = self.write(append.incarnation, async |log| log.append_unowned(append.body).await)?;
+    fn append_unowned(&self, append: &Append<'_>, expected: Option<Offset>) -> Result<u64> {
+        let end = self.write(append.incarnation, async |log| match expected {
+            Some(end) => log.append_unowned_at(Some(end.0), append.body).await,
+            None => log.append_unowned(append.body).await,
+        })?;
         // No owner packs such a stream. After a failure, the next append does.
         drop(self.stream.clone()?.tidy(0, self.timeout));
         Ok(end)
@@ -205,14 +208,21 @@ impl Backend for Handle {
         let next = match (&append.key, append.close, append.body) {
             (_, true, []) => self.write(append.incarnation, async |log| log.close().await),
             (Some(key), false, [_, ..]) => return self.append_keyed(append, key, end),
-            (None, false, [_, ..]) => self.append_unowned(append),
+            (None, false, [_, ..]) => self.append_unowned(append, end),
             _ => return backend::needs_server(),
         };
         answer(next).map(|next| Written::Appended { next: Offset(next), closed: append.close })
     }
 
     fn read(&self, request: &Read) -> Answer<ReadResponse> {
-        let result = self.query(request.incarnation, async |log| read(log, request).await);
+        let operation = async |log: &Log<'_>| read(log, request).await;
+        let result = match &self.stream {
+            // A reader probes single bytes for the end of damage that has been reported already.
+            Ok(stream) if request.bytes_max == Some(1) => {
+                stream.run_quietly(self.timeout, request.incarnation, operation)
+            }
+            _ => self.query(request.incarnation, operation),
+        };
         if let (Some(wait_ms), Ok(response)) = (request.wait_ms, &result)
             && response.body.is_empty()
         {

@@ -69,17 +69,27 @@ impl Stream {
         incarnation: Option<Incarnation>,
         operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>,
     ) -> Result<T> {
-        let Connection { sealer, random, .. } = &*self.connection;
-        let form = self.connection.form();
-        let result = self.connection.run(timeout, async |objects| {
-            operation(&Log { objects, prefix: &self.prefix, sealer, form, memory: &self.memory, random, incarnation })
-                .await
-        });
+        let result = self.run_quietly(timeout, incarnation, operation);
         // Callers get an error code for damage, and say what it costs. Only this names the object.
         if let Some(error) = result.as_ref().err().filter(|error| error.is_damage()) {
             self.warn(format!("{}: {error}", self.url));
         }
         result
+    }
+
+    /// Like [`Self::run`], without a warning about damage.
+    pub fn run_quietly<T>(
+        &self,
+        timeout: Duration,
+        incarnation: Option<Incarnation>,
+        operation: impl AsyncFnOnce(&Log<'_>) -> Result<T>,
+    ) -> Result<T> {
+        let Connection { sealer, random, .. } = &*self.connection;
+        let form = self.connection.form();
+        self.connection.run(timeout, async |objects| {
+            operation(&Log { objects, prefix: &self.prefix, sealer, form, memory: &self.memory, random, incarnation })
+                .await
+        })
     }
 
     fn warn(&self, text: String) {

@@ -6,17 +6,22 @@ use std::os::unix::fs::PermissionsExt as _;
 use tempfile::TempDir;
 use tokio::signal::unix::{SignalKind, signal};
 
+/// For a process that handles its own signals.
+pub(crate) fn private_directory(prefix: &str) -> Result<TempDir> {
+    tempfile::Builder::new()
+        .prefix(prefix)
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir_in(std::env::temp_dir().canonicalize().context("cannot use the temporary directory; set TMPDIR")?)
+        .context("cannot create a temporary directory; set TMPDIR")
+}
+
 /// It is also removed when a signal ends the command, which then prints `advice`.
 pub(crate) fn directory(prefix: &str, advice: &'static str) -> Result<TempDir> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let _entered = runtime.enter();
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
-    let directory = tempfile::Builder::new()
-        .prefix(prefix)
-        .permissions(Permissions::from_mode(0o700))
-        .tempdir_in(std::env::temp_dir().canonicalize().context("cannot use the temporary directory; set TMPDIR")?)
-        .context("cannot create a temporary directory; set TMPDIR")?;
+    let directory = private_directory(prefix)?;
     let path = directory.path().to_owned();
     std::thread::Builder::new().name("signals".into()).spawn(move || {
         let number = runtime.block_on(async {

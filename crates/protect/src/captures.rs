@@ -6,6 +6,7 @@ use crate::files::{Members, Membership, Running};
 use crate::machine::{Decision, Input, Member, Origin, TICK_MS};
 use crate::member::{Database, Launcher, Registry};
 use crate::ownership::Ownership;
+use crate::roster::Roster;
 use crate::start::Ready;
 use crate::tree::files::OsFiles;
 use crate::verdict;
@@ -25,7 +26,7 @@ const HANDOVER_POLL: Duration = Duration::from_secs(2);
 pub(crate) struct View {
     pub asleep: usize,
     pub failure: Option<Error>,
-    /// The first path of the directory that may take commits and is not replicated.
+    /// The first path of the directory that may take commits and is not replicated, or else an unfinished rollback.
     pub gap: Option<Condition>,
     pub has_ended: bool,
 }
@@ -37,6 +38,7 @@ pub(crate) struct Captures {
     stream: Option<Arc<DirectoryStream>>,
     pub ownerships: Vec<Arc<Ownership>>,
     pub files: Option<Running>,
+    roster: Option<Mutex<Roster>>,
     started: Instant,
 }
 
@@ -49,10 +51,14 @@ impl Captures {
             registry: launcher.registry.clone(),
             driver: Mutex::new(Driver::new(ready.tree, launcher)),
             view: Mutex::default(),
+            roster: ready.roster.map(Mutex::new),
             stream: ready.stream.map(|stream| ready.ownerships[0].starts.get_or_init(|| Arc::new(stream)).clone()),
             ownerships: ready.ownerships,
             started: Instant::now(),
         });
+        if let Some((roster, record)) = captures.roster.as_ref().zip(ready.record) {
+            roster.locked().follow(&record, captures.files.as_ref());
+        }
         for database in captures.list() {
             let origin = if database.name.is_in_directory() { Origin::Found } else { Origin::Named };
             captures.step(Input::Joined(database.name.file.clone(), origin, database));
@@ -103,7 +109,7 @@ impl Captures {
         *self.view.locked() = View {
             asleep: driver.machine.count_asleep(),
             failure: driver.machine.failure().cloned(),
-            gap: gap.map(|(path, reason)| verdict::of_gap(path, reason)),
+            gap: gap.map(|(path, reason)| verdict::of_gap(path, reason)).or(self.registry.unfinished.locked().clone()),
             has_ended: driver.machine.has_ended(),
         };
         decision
@@ -138,6 +144,7 @@ impl Captures {
                 for database in self.list() {
                     database.capture.retry_if_idle();
                 }
+                self.record_members(Roster::is_read_due);
             }
             self.record_transfers();
             self.await_next_report();
@@ -183,6 +190,17 @@ impl Captures {
             stream.report(self.list().iter().filter(|it| it.name.is_in_directory()).map(|it| &it.capture));
         }
         true
+    }
+
+    /// A machine that was fenced leaves the record, and the damage that it names, to its successor.
+    pub fn record_members(&self, must_read: fn(&Roster) -> bool) {
+        if let Some(roster) = &self.roster
+            && self.view().failure.is_none()
+        {
+            let mut roster = roster.locked();
+            let must_read = must_read(&roster);
+            roster.update(self.files.as_ref(), must_read);
+        }
     }
 
     pub fn record_transfers(&self) {

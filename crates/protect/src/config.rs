@@ -163,6 +163,10 @@ pub trait Catalog {
     fn has_litestream_replica(&self, url: &str) -> Result<bool, Error>;
     /// Lets a stream be created again if only unusable remains of it are left. Returns whether it did.
     fn abandon_remains(&self, url: &str) -> bool;
+    /// Finishes the interrupted rollback of the directory at `url`, unless something was written since.
+    fn finish_rollback(&self, _url: &str) -> Result<(), Error> {
+        Ok(())
+    }
 }
 
 /// What [`Catalog::check`] has heard.

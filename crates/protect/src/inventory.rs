@@ -9,7 +9,7 @@ use crate::tree::files::OsFiles;
 use crate::tree::{Tree, Uncovered};
 use highwater_disk::OsDisk;
 use highwater_sqlite::bind::bound_to;
-use highwater_sqlite::capture::{self, StreamEnd};
+use highwater_sqlite::capture::{self, Condition, StreamEnd};
 use highwater_sqlite::engine::status_page::CaptureStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,6 +29,9 @@ pub(crate) struct DirectoryRecord {
     /// The database's old names that the URL's record lacked when this was written.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed_from: BTreeMap<String, StreamEnd>,
+    /// Why the directory as a whole is not protected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    condition: Option<String>,
 }
 
 impl DirectoryRecord {
@@ -46,6 +49,7 @@ impl DirectoryRecord {
             excluded: excluded.to_vec(),
             root_inode: root.metadata().ok().map(|root| root.ino()),
             renamed_from,
+            condition: None,
         };
         record.save(file);
     }
@@ -54,6 +58,12 @@ impl DirectoryRecord {
         if let Some(mut record) = Self::load(file) {
             record.renamed_from.extend(old_names);
             record.save(file);
+        }
+    }
+
+    pub fn set_condition(file: &Path, condition: Option<&Condition>) {
+        if let Some(record) = Self::load(file) {
+            Self { condition: condition.map(|condition| condition.message.clone()), ..record }.save(file);
         }
     }
 
@@ -89,6 +99,8 @@ pub struct Inventory {
     pub gaps: BTreeSet<PathBuf>,
     /// The status of its other files, if they are protected. They are then not among the uncovered paths.
     pub files: Option<Status>,
+    /// Why a directory as a whole is not protected.
+    pub condition: Option<String>,
 }
 
 impl Inventory {
@@ -101,10 +113,11 @@ impl Inventory {
         let roots = protected_roots(found.captured.union(&found.databases));
         // `None` outside any protected directory.
         let is_left_out = |path: &Path| {
-            let (root, patterns) = path.ancestors().find_map(|root| roots.get_key_value(root))?;
-            Some(is_excluded(patterns, path.strip_prefix(root).ok()?))
+            let (root, record) = path.ancestors().find_map(|root| roots.get_key_value(root))?;
+            Some(is_excluded(&record.excluded, path.strip_prefix(root).ok()?))
         };
         let mut inventory = Self { replicated: &found.captured | &found.bound, ..Self::default() };
+        inventory.condition = roots.values().find_map(|record| record.condition.clone());
         let is_excluded = |file: &PathBuf| is_left_out(file) == Some(true) && !is_running(file);
         inventory.excluded = found.captured.into_iter().filter(is_excluded).collect();
         let databases = found.databases.into_iter().map(|file| (file, Uncovered::NoStream));
@@ -156,8 +169,8 @@ fn is_running(file: &Path) -> bool {
     CaptureStatus::of(file).is_ok_and(|status| status.running)
 }
 
-/// The protected directories that these files belong to, each with its patterns.
-fn protected_roots<'a>(files: impl Iterator<Item = &'a PathBuf>) -> BTreeMap<PathBuf, Vec<String>> {
+/// The protected directories that these files belong to, each with its latest record.
+fn protected_roots<'a>(files: impl Iterator<Item = &'a PathBuf>) -> BTreeMap<PathBuf, DirectoryRecord> {
     let mut files = Vec::from_iter(files);
     // A database that is excluded now still has the record of an earlier run, so the newest counts.
     let written_at = |file: &Path| DirectoryRecord::path(file).metadata().and_then(|record| record.modified()).ok();
@@ -167,7 +180,7 @@ fn protected_roots<'a>(files: impl Iterator<Item = &'a PathBuf>) -> BTreeMap<Pat
         if let Some(record) = DirectoryRecord::load(file)
             && let Some(root) = file.ancestors().nth(record.depth)
         {
-            roots.insert(root.to_owned(), record.excluded);
+            roots.insert(root.to_owned(), record);
         }
     }
     roots

@@ -10,6 +10,7 @@
 //! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
 //! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads;
 //!   `renames`: the old names that no start restores; `rotation`: which of two uploads goes first
+//! - [`record`]: a directory's members and unfinished operations; `roster` keeps them current during a run
 //! - [`files`]: the rest of a directory, with `--files`
 //! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`: progress and advice
 //! - [`verdict`]: protected or not, for `metrics` and for [`inventory`], which looks at a directory from outside
@@ -45,7 +46,9 @@ pub mod names;
 mod notices;
 pub mod ownership;
 pub mod platform;
+pub mod record;
 mod renames;
+mod roster;
 mod rotation;
 mod run;
 mod start;

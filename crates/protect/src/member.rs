@@ -15,7 +15,8 @@ use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Capture, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference, key_flag, quoted,
+    Capture, Condition, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference, key_flag,
+    quoted,
 };
 use highwater_sqlite::engine::Layout;
 use std::collections::{BTreeMap, BTreeSet};
@@ -143,6 +144,8 @@ pub(crate) struct Registry {
     /// Used only without a catalog, which records every departure.
     pub renames: Renames,
     pub rotations: Rotations,
+    /// Why the directory as a whole is not protected.
+    pub unfinished: Mutex<Option<Condition>>,
 }
 
 /// One name's view of the [`Rotations`].
@@ -221,6 +224,9 @@ impl Launcher {
                     self.registry.rotations.note_move(old, &name.relative);
                 }
                 DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, old_names);
+                if let Some(condition) = &*self.registry.unfinished.locked() {
+                    DirectoryRecord::set_condition(&name.file, Some(condition));
+                }
             }
             _ => DirectoryRecord::remove(&name.file),
         }

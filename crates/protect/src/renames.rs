@@ -170,11 +170,7 @@ impl Renames {
             return Ok(());
         }
         let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
-        let mut recorded = BTreeSet::new();
-        let stored = ownership.update_record(timeout, |record| {
-            update.apply(record, now_ms);
-            recorded.extend(record.renamed.keys().cloned());
-        });
+        let stored = ownership.update_record(timeout, |record| update.apply(record, now_ms));
         let mut state = self.state.locked();
         match stored {
             Err(error) if error.is_outage() => {
@@ -182,7 +178,8 @@ impl Renames {
                 return Err(error);
             }
             Err(error) => log!("warning: a start may restore the old names of renamed databases: {error}"),
-            Ok(()) => {
+            Ok(record) => {
+                let recorded = BTreeSet::from_iter(record.renamed.into_keys());
                 for (old, (_, new)) in renamed.iter().filter(|(old, _)| recorded.contains(*old)) {
                     log!("{old} is replicated as {new} now, so no start restores its old name");
                 }

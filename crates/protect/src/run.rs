@@ -13,7 +13,6 @@ use crate::supervisor::{self, STOP_GRACE, Supervisor};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{CaptureError, Finished, Setup, Usage};
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread::Builder;
@@ -204,6 +203,9 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     let reason = reason.or((captures.has_successor() && status.is_none()).then_some(Error::TakenOver));
     ending.stop_reason = reason.filter(|reason| !ending.errors.contains(reason));
     captures.record_transfers();
+    if ending.errors.is_empty() && ending.stop_reason.is_none() {
+        captures.record_members(|_| false);
+    }
     if !ending.is_fenced()
         && let Err(error) = captures.record_renames(Duration::ZERO)
     {

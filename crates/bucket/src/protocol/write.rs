@@ -176,6 +176,11 @@ impl Log<'_> {
 
     /// Appends to a stream that has no owner. Returns the new end. A retry may append twice.
     pub async fn append_unowned(&self, body: &[u8]) -> Result<u64> {
+        self.append_unowned_at(None, body).await
+    }
+
+    /// Like [`Self::append_unowned`]. With `expected`, it fails unless the stream ends there.
+    pub async fn append_unowned_at(&self, expected: Option<u64>, body: &[u8]) -> Result<u64> {
         // The slot's condition, or the root afterwards, rejects an outdated end.
         let mut guess = self.remembered_head();
         for _ in 0..ATTEMPTS_MAX {
@@ -184,6 +189,9 @@ impl Log<'_> {
                 None => self.head().await?,
             };
             require_owner(&root, 0)?;
+            if expected.is_some_and(|expected| expected != end) {
+                return Err(Error::Fenced(root.epoch));
+            }
             // Equal bytes may be another writer's.
             if self.create_slot(&root, end, body, None).await? != Slot::Created {
                 continue;

@@ -13,6 +13,7 @@ use highwater_api::databases::{Database, DatabasePage};
 use highwater_base::Incarnation;
 use highwater_client::code::Code;
 use highwater_client::{Nodes, Verb};
+use highwater_protect::record;
 use highwater_sqlite::capture::{DirectoryStream, Options, forget_access, key_flag, quoted};
 use percent_encoding::percent_decode_str;
 use serde_json::json;
@@ -29,7 +30,13 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
         subject.members.clear();
     }
     if !subject.is_directory {
-        return each::run(&subject, json, &|member, page| database(&member.url, nodes.cloned(), yes, page));
+        let deleted = each::run(&subject, json, &|member, page| database(&member.url, nodes.cloned(), yes, page));
+        // An interrupted run may have deleted only the stream.
+        let is_gone = deleted.as_ref().err().is_none_or(|error| exit::is(error, Status::NotFound));
+        if is_gone && let Err(error) = record::remove_member(subject.url.trim_end_matches('/'), &options) {
+            eprintln!("highwater: warning: its directory will report it as lost: {error}");
+        }
+        return deleted;
     }
     let (url, count) = (&subject.url, subject.members.len());
     if !recursive {

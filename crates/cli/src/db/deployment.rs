@@ -40,8 +40,7 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
         }
     }
     if (name.is_some() || *clear) && record.deployment != *name {
-        record.deployment.clone_from(name);
-        stream.write(&record).map_err(exit::of)?;
+        record = stream.update(|record| record.deployment.clone_from(name)).map_err(exit::of)?;
     }
     if *json {
         return output::json(&json!({ "url": url, "deployment": record.deployment, "host": record.host }));

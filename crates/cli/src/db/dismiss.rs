@@ -1,15 +1,19 @@
-//! `highwater db dismiss`: ends the problem of a capture that has vanished or of a lost upload, and changes no data.
+//! `highwater db dismiss`: accepts a vanished capture, a loss or an unfinished rollback, and changes no data.
 
+use super::capture::failure;
 use super::holder::server::{connect, fetch};
-use super::{held_push, holder};
+use super::{held_push, holder, whole};
 use crate::addresses::Operand;
 use crate::exit::{self};
 use anyhow::{Result, ensure};
 use highwater_api::copies::{Exchange, Intent, REPORTS_MAX, Report, is_captured};
 use highwater_client::code::Code;
 use highwater_client::{Nodes, Verb};
-use highwater_protect::files;
+use highwater_protect::ownership::record_at;
+use highwater_protect::{files, record};
+use highwater_sqlite::capture::{Deadline, Options};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -22,8 +26,37 @@ pub fn run(operand: &Operand, nodes: Option<Nodes>) -> Result<()> {
         Some(status) if !status.incomplete.is_empty() || status.url != operand.url.trim_end_matches('/') => {
             dismiss_losses(&operand.path, &status)
         }
-        _ => dismiss_captures(&operand.url, nodes),
+        _ => {
+            let has_dismissed = dismiss_in_record(operand.url.trim_end_matches('/'), nodes.as_ref())?;
+            if has_dismissed { Ok(()) } else { dismiss_captures(&operand.url, nodes) }
+        }
     }
+}
+
+/// Accepts a directory's lost members and its unfinished rollback. Returns whether it had any.
+fn dismiss_in_record(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
+    let options = Options { nodes: nodes.cloned(), timeout: Deadline::LISTING, ..Options::default() };
+    holder::of(url, nodes).contact()?;
+    let before = record::read(url, &options).map_err(failure)?;
+    let lost = if before.members.is_empty() { BTreeSet::new() } else { whole::lost_members(url, &before, nodes)? };
+    let rollback = before.rollback.filter(|rollback| !rollback.finished);
+    if lost.is_empty() && rollback.is_none() {
+        return Ok(false);
+    }
+    let updated = record_at(url, &options).map_err(failure)?.update(|record| {
+        record.members.retain(|member| !lost.contains(member));
+        record.rollback.take_if(|it| Some(&*it) == rollback.as_ref());
+    });
+    updated.map_err(exit::of)?;
+    if !lost.is_empty() {
+        println!("{url} no longer reports its {} lost member(s)", lost.len());
+    }
+    if rollback.is_some() {
+        println!(
+            "{url} stays as the interrupted rollback has left it. A running `protect` notices within about a minute"
+        );
+    }
+    Ok(true)
 }
 
 fn dismiss_losses(root: &Path, status: &files::Status) -> Result<()> {

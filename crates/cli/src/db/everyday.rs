@@ -3,7 +3,7 @@
 use super::each::Page;
 use super::files;
 use super::renamed::without_old_names;
-use super::subject::{Member, Prefer, resolve};
+use super::subject::{Member, Prefer, Subject, resolve};
 use super::times::Window;
 use super::{absolute, captured, connect_options, directory, each, history, remote, status, verify};
 use crate::addresses::Operand;
@@ -87,14 +87,24 @@ pub(super) fn snapshot(operand: &Operand, yes: bool, nodes: Option<&Nodes>, json
 
 pub(super) fn verify(operand: &Operand, url: Option<&str>, nodes: Option<&Nodes>, json: bool) -> Result<()> {
     let subject = resolve(operand, Prefer::Path, nodes)?;
-    if subject.path.is_none() {
-        let text = "the first argument is a URL, but a file belongs here. Check the order of the arguments";
-        return if url.is_some() {
+    match (&subject.path, url) {
+        (None, Some(_)) => {
+            let text = "the first argument is a URL, but a file belongs here. Check the order of the arguments";
             Err(exit::with(Status::Wrong, text))
-        } else {
-            remote::verify(&subject, nodes, json)
-        };
+        }
+        (None, None) => {
+            let lost = subject.check_whole(nodes)?;
+            remote::verify(&subject, nodes, json)?;
+            match lost.len() {
+                0 => Ok(()),
+                count => Err(exit::with(Status::Differs, format!("{count} member(s) of the directory are lost"))),
+            }
+        }
+        (Some(_), url) => verify_path(&subject, url, nodes, json),
     }
+}
+
+fn verify_path(subject: &Subject, url: Option<&str>, nodes: Option<&Nodes>, json: bool) -> Result<()> {
     let database = |member: &Member, page: &mut Page| {
         let file = file_of(member);
         let url = match url {
@@ -108,9 +118,9 @@ pub(super) fn verify(operand: &Operand, url: Option<&str>, nodes: Option<&Nodes>
         verify::run(file, &url, connect_options(nodes), page)
     };
     each::run_with_files(
-        &subject,
+        subject,
         json,
         &database,
-        Some(&|page| files::verify(&subject, url.unwrap_or(&subject.url), nodes, page)),
+        Some(&|page| files::verify(subject, url.unwrap_or(&subject.url), nodes, page)),
     )
 }

@@ -22,8 +22,16 @@ pub(crate) fn options(nodes: Option<&Nodes>) -> Options {
 }
 
 pub(super) fn open(url: &str, nodes: Option<&Nodes>) -> Result<Stored> {
-    let stored = Stored::open(url, &options(nodes)).map_err(failure)?;
-    stored.ok_or_else(|| exit::coded(Code::NotFound, format!("there are no files at {url}")))
+    Stored::open(url, &options(nodes)).map_err(failure)?.ok_or_else(|| no_files(url))
+}
+
+/// Like [`open`], but gives what is left of a damaged catalog.
+pub(super) fn salvage(url: &str, nodes: Option<&Nodes>) -> Result<Stored> {
+    Stored::salvage(url, &options(nodes)).map_err(failure)?.ok_or_else(|| no_files(url))
+}
+
+fn no_files(url: &str) -> anyhow::Error {
+    exit::coded(Code::NotFound, format!("there are no files at {url}"))
 }
 
 fn time(time_ms: u64) -> String {
@@ -55,7 +63,7 @@ pub(super) fn history(
     page: &mut Page,
 ) -> Result<()> {
     let (oldest_ms, revisions) =
-        open(url, nodes)?.history(limit, until.map_or(u64::MAX, |time| time.0)).map_err(failure)?;
+        salvage(url, nodes)?.history(limit, until.map_or(u64::MAX, |time| time.0)).map_err(failure)?;
     if page.is_json {
         let changes = revisions
             .iter()
@@ -77,12 +85,15 @@ pub(super) fn history(
 /// For a path, it also compares the directory.
 pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Result<()> {
     let databases = Vec::from_iter(subject.members.iter().map(|member| member.name.as_str()));
-    let report = open(url, nodes)?.verify(subject.path.as_deref(), &databases).map_err(failure)?;
+    let report = salvage(url, nodes)?.verify(subject.path.as_deref(), &databases).map_err(failure)?;
     print_problems(&report);
     if page.is_json {
         page.set(&report)?;
-    } else if report.problems.is_empty() {
+    } else if report.problems.is_empty() && report.damage.is_none() {
         println!("{} path(s) can be restored, and every checksum matches", report.paths);
+    }
+    if let Some(damage) = report.damage {
+        return Err(exit::coded(Code::Damaged, damage));
     }
     match report.problems.len() {
         0 => Ok(()),

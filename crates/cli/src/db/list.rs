@@ -9,6 +9,7 @@ use anyhow::Result;
 use highwater_api::databases::{Database, Point};
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded as _};
+use highwater_protect::record;
 use highwater_sqlite::capture::{Deadline, DirectoryStream, Options};
 use serde_json::json;
 use std::sync::OnceLock;
@@ -67,7 +68,8 @@ pub(super) fn is_catalog(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
     if KNOWN.get().is_some_and(|known| known == url) {
         return Ok(true);
     }
-    match highwater_protect::files::is_catalog(url, &Options { nodes: nodes.cloned(), ..Options::default() }) {
+    let options = Options { nodes: nodes.cloned(), ..Options::default() };
+    match highwater_protect::files::is_catalog(url, &options) {
         // A proxy that has lost its server must not make a directory look like one database.
         Err(error) if error.is_outage() || error.kind() == Code::NoServerIdentity => {
             Err(exit::with(Status::Later, error.to_string()))
@@ -75,6 +77,10 @@ pub(super) fn is_catalog(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
         Ok(true) => {
             KNOWN.get_or_init(|| url.to_owned());
             Ok(true)
+        }
+        // A stream whose root is lost shows no type, and must not make its directory look like one database.
+        Err(error) if error.kind() == Code::Rejected => {
+            Ok(record::read(url, &options).is_ok_and(|record| record.members.contains(record::FILES)))
         }
         Ok(false) | Err(_) => Ok(false),
     }

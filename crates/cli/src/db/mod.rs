@@ -36,6 +36,7 @@ mod status;
 mod subject;
 pub mod times;
 mod verify;
+mod whole;
 
 use anyhow::Result;
 use arguments::DbCommand;
@@ -89,7 +90,8 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
                     Err(error) if crate::exit::is(&error, crate::exit::Status::Later) => return Err(error),
                     // One database may be restored to a name that ends with a slash, also with a key for it alone.
                     Err(error) => list::warn_of_failure(&url, &error),
-                    Ok(_) => {}
+                    Ok(below) if below.is_database => {}
+                    Ok(below) => drop(whole::check(&url, &below.members(), nodes)?),
                 }
             }
             // A bound file is for the extension, which cannot use a bucket.

@@ -2,11 +2,11 @@
 
 use super::described::Described;
 use super::each::{self, Page};
-use super::files;
 use super::local::disk;
 use super::subject::{Member, Subject};
 use super::times::{Window, show_window};
 use super::{connect_options, history, list, status};
+use super::{files, whole};
 use crate::exit::{self, Status};
 use crate::manage::text;
 use crate::output::{self, Progress};
@@ -33,7 +33,9 @@ impl Download {
         let file = folder.path().join("copy.db");
         let mut progress = Progress::new("reading");
         let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-        let restored = restore_as(&disk(), url, &file, mode, connect_options(nodes), &mut report).map_err(exit::of)?;
+        let restored = restore_as(&disk(), url, &file, mode, connect_options(nodes), &mut report)
+            .inspect_err(|error| whole::hand_over(url, error, nodes))
+            .map_err(exit::of)?;
         Ok(Self { file, restored, _folder: folder })
     }
 
@@ -61,6 +63,7 @@ fn ask_to_fence(subject: &Subject) -> Result<()> {
 
 pub(super) fn status(subject: &Subject, nodes: Option<&Nodes>, json: bool) -> Result<()> {
     let described = Described::of(subject, nodes)?;
+    subject.check_whole(nodes)?;
     let options = capture::Options { nodes: nodes.cloned(), ..Default::default() };
     // The key may be limited to the database's own stream.
     let record = record_at(&subject.url, &options).ok().and_then(|stream| stream.read().ok()).unwrap_or_default();

@@ -1,18 +1,20 @@
 //! Rebuilding a database from its stream, or a directory from the streams below a URL.
 
 use super::capture::failure;
-use super::files;
 use super::holder::{self, Below};
 use super::list::explain_directory;
 use super::local::disk;
 use super::privacy::Privacy;
+use super::{files, whole};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
 use highwater_api::databases::Database;
 use highwater_base::Millis;
-use highwater_client::code::Code;
+use highwater_client::code::{Code, Coded as _};
 use highwater_client::{Nodes, Options};
+use highwater_protect::files::Stored;
+use highwater_protect::record::FILES;
 use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::{self, RestoreMode};
@@ -92,14 +94,32 @@ pub fn directory(
     json: bool,
 ) -> Result<()> {
     let only = only.strip_prefix(".").unwrap_or(only);
-    let mut stored = below.has_files().then(|| files::open(url, nodes)).transpose()?;
+    let mut lost = whole::check(url, &below.members(), nodes)?;
+    lost.retain(|member| member == FILES || Path::new(member).starts_with(only));
+    let mut stored = match below.has_files().then(|| Stored::salvage(url, &files::options(nodes))).transpose() {
+        // The catalog's root is lost or corrupt, which costs no database.
+        Err(error) if error.kind() == Code::Rejected => {
+            eprintln!("highwater: the other files: {error}");
+            lost.insert(FILES.to_owned());
+            None
+        }
+        stored => stored.map_err(failure)?.flatten(),
+    };
     let mut is_last_whole = false;
     if let Some((latest, time)) = stored.as_ref().zip(at) {
         is_last_whole = latest.contents().whole_time_ms == Some(time.0);
-        let past = latest.at(time.0).map_err(failure)?;
-        if past.is_none() {
-            eprintln!("highwater: warning: the other files were not protected at that time");
-        }
+        let past = match latest.at(time.0) {
+            Err(error) if error.kind() == Code::Damaged => {
+                eprintln!("highwater: the other files: {error}");
+                lost.insert(FILES.to_owned());
+                None
+            }
+            Ok(None) => {
+                eprintln!("highwater: warning: the other files were not protected at that time");
+                None
+            }
+            past => past.map_err(failure)?,
+        };
         at = past.as_ref().map(|(_, time_ms)| Millis(*time_ms)).or(at);
         stored = past.map(|(past, _)| past);
     }
@@ -129,7 +149,12 @@ pub fn directory(
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
         let url = super::names::stream_url(url, name);
         let privacy = read_privacy_and_head(&url, file, nodes.cloned())?;
-        let restored = restore::restore_recent(&disk(), &url, file, mode, client, &mut report)?;
+        let restored =
+            restore::restore_recent(&disk(), &url, file, mode, client, &mut report).inspect_err(|error| {
+                if at.is_none() {
+                    whole::hand_over(&url, error, nodes);
+                }
+            })?;
         privacy.keep_journal_mode(file);
         Ok(restored.lsn)
     };
@@ -160,9 +185,12 @@ pub fn directory(
     let databases = below.databases.iter().filter(|(_, database)| existed(database, at));
     let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
     let report = stored.map(|stored| stored.restore(root, only, &databases)).transpose().map_err(failure)?;
-    let mut page = json!({ "databases": results });
+    let mut page = json!({ "databases": results, "lost": lost });
     if let Some(report) = &report {
         files::print_problems(report);
+        if let Some(damage) = &report.damage {
+            eprintln!("highwater: warning: {damage}");
+        }
         if let Some(advice) = &report.way_back
             && !(report.pending.is_empty() && report.incomplete.is_empty())
         {
@@ -185,9 +213,14 @@ pub fn directory(
             let count = report.problems.len() + report.pending.len();
             Err(exit::with(Status::Partly, format!("{count} path(s) were not restored, or only in an earlier version")))
         }
+        (0, _) if !lost.is_empty() || report.damage.is_some() => {
+            Err(exit::with(Status::Partly, "only the intact part of the directory was restored"))
+        }
         (0, _) if newer > 0 => Err(exit::with(Status::Partly, format!("{newer} database(s) are newer than the files"))),
         (0, _) => Ok(()),
-        (failed, all) if failed == all => Err(exit::with(Status::Failed, "no database was restored")),
+        (failed, all) if failed == all && report.paths <= report.problems.len() => {
+            Err(exit::with(Status::Failed, "no database was restored"))
+        }
         (failed, all) => Err(exit::with(Status::Partly, format!("{failed} of {all} databases were not restored"))),
     }
 }

@@ -1,7 +1,7 @@
 //! Resolves the argument of a `db` command: a file, a directory, or the URL of either.
 
 use super::local::disk;
-use super::{absolute, capture, captured, directory, holder, list};
+use super::{absolute, capture, captured, directory, holder, list, whole};
 use crate::addresses::Operand;
 use crate::exit::{self, Status};
 use anyhow::Result;
@@ -9,8 +9,10 @@ use highwater_client::Nodes;
 use highwater_client::code::Code;
 use highwater_protect::names::stream_url;
 use highwater_protect::ownership::owners_below;
+use highwater_protect::record::FILES;
 use highwater_sqlite::bind::bound_to;
 use highwater_sqlite::capture::{Options, holds_database};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -138,6 +140,20 @@ impl Subject {
     fn database(path: Option<PathBuf>, url: String) -> Self {
         let members = vec![Member { name: String::new(), url: url.clone(), file: path.clone() }];
         Self { path, url, is_directory: false, has_files: false, members }
+    }
+
+    /// `None` unless a directory is stored at `url`.
+    pub fn directory_at(url: &str, options: &Options) -> Result<Option<Self>> {
+        Ok(at_url(url, options, list::warn_of_failure)?.filter(|subject| subject.is_directory))
+    }
+
+    /// As [`whole::check`], if it is a directory with a URL.
+    pub fn check_whole(&self, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
+        if !self.is_directory || self.url.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let names = self.members.iter().map(|member| member.name.as_str()).chain(self.has_files.then_some(FILES));
+        whole::check(&self.url, &names.map(str::to_owned).collect(), nodes)
     }
 
     /// For a command that changes a stream and leaves the files alone, which a path would not suggest.

@@ -187,7 +187,7 @@ fn snapshot_of_a_file_that_checkpoints_keep_changing_is_restorable() {
 }
 
 /// Flips a bit wherever a stopped server's data files hold these bytes.
-fn corrupt(directory: &Path, bytes: &[u8]) -> usize {
+pub fn corrupt(directory: &Path, bytes: &[u8]) -> usize {
     let mut flipped = 0;
     for entry in std::fs::read_dir(directory).expect("a directory").flatten() {
         if entry.path().is_dir() {

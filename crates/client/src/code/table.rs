@@ -136,6 +136,9 @@ codes! {
          the gate holds. If the check after a restart finds it, the program is stopped."
         "Stop the program and start again. Behind a gate, that restores the stream's database and sets the file \
          aside. Without one, it keeps an intact file: move it away first to restore instead.";
+    RollbackUnfinished "rollback_unfinished" Unprotected Failed
+        "A rollback of the directory was interrupted, and the start could not finish it."
+        "Keep the directory as it is with `highwater db dismiss URL`, or run the rollback again.";
     FilesPending "files_pending" Unprotected Failed
         "Files are still uploading in the background."
         "Wait. The gate [does not hold for them](../databases/files.md#what-the-gate-does-not-wait-for).";
@@ -230,7 +233,7 @@ codes! {
         "Choose a point that `highwater db history` shows.";
 
     Damaged "damaged" Damage Failed
-        "Stored data is missing or corrupt. Under `protect`, the gate holds."
+        "Stored data is missing or corrupt. Under `protect`, the gate may hold."
         "Keep the local files. A running writer [repairs a bucket](../databases/bucket.md#damage) with its next \
          snapshot, whose error `db status` shows.";
     ServerLostData "server_lost_data" Damage Failed

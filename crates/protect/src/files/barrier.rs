@@ -5,6 +5,7 @@
 
 use super::cut::{Inbox, Touch};
 use super::local::disk::{Disk, as_changed};
+use super::local::journal::Journal;
 use super::local::mounts::Mounts;
 use super::name::Name;
 use super::store::writer::{Activity, Writer};
@@ -28,6 +29,7 @@ pub(crate) struct Barrier {
     pub disk: Disk,
     pub mounts: Mutex<Mounts>,
     watched: Mutex<(Watcher, Inbox)>,
+    pub journal: Mutex<Journal>,
     /// Signals the end of a cut.
     pub has_cut: Condvar,
     pub cutter: OnceLock<Thread>,
@@ -54,6 +56,7 @@ impl Barrier {
             mounts: Mutex::new(Mounts::new(&disk)),
             disk,
             watched: Mutex::new((watcher, Inbox::new(now_ms()))),
+            journal: Mutex::default(),
             has_cut: Condvar::new(),
             cutter: OnceLock::new(),
             writer: OnceLock::new(),
@@ -74,7 +77,11 @@ impl Barrier {
             Ok(Some(paths)) => {
                 for path in paths {
                     let Some(name) = Name::within(&self.disk.root, &path) else { continue };
-                    if !name.belongs_to(|it| inbox.is_database(it)) && !self.disk.ignores(&name) {
+                    let is_file = !name.belongs_to(|it| inbox.is_database(it)) && !self.disk.ignores(&name);
+                    if is_file || inbox.is_database(&name) {
+                        self.journal.locked().note_event(name.clone(), inbox.next_pass());
+                    }
+                    if is_file {
                         let touch = if closed.contains(&path) { Touch::Closed } else { Touch::Changed };
                         inbox.add(name, touch, open);
                     }

@@ -6,11 +6,13 @@
 //! - `cut`: what is recorded, and in which order; `barrier`: what the gate and the replicators wait for
 //! - `store`: the stream and its chunks; `local`: the directory
 //! - `opening`, `survey`, `handover`, `reconcile`: a start; `losses`, `summary`: what a state lacks
+//! - `damage`: how the writer learns what it must repair
 //! - `running`: the threads of a run; `stored`: the other commands
 
 mod barrier;
 mod catalog;
 mod cut;
+mod damage;
 mod entry;
 mod format;
 mod handover;
@@ -29,10 +31,11 @@ mod system;
 mod tests;
 
 pub use local::folder::Status;
-pub use stored::{Contents, Report, Revision, Stored, Takeover, is_catalog};
+pub use stored::{Contents, Copying, Report, Revision, Stored, Takeover, is_catalog};
 
 pub(crate) use handover::Handover;
 pub(crate) use local::disk::Disk;
+pub(crate) use local::folder::request_repair;
 pub(crate) use opening::{Opening, Remembered};
 pub(crate) use running::{Members, Membership, Running};
 

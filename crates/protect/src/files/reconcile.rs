@@ -2,11 +2,12 @@
 
 use super::catalog::{Catalog, Change};
 use super::cut::Known;
+use super::damage;
 use super::entry::{Kind, Stat};
 use super::local::disk::Disk;
 use super::local::folder::Folder;
 use super::local::install::Install;
-use super::local::plan::{Action, Origin, decide};
+use super::local::plan::{Action, Finding, Origin, decide};
 use super::name::Name;
 use super::store::reader::Store;
 use super::survey::Survey;
@@ -17,6 +18,7 @@ use crate::tree::names;
 use highwater_sqlite::capture::Options;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
 
 const OWNER_MAY_WRITE: u32 = 0o200;
@@ -33,16 +35,18 @@ pub(crate) struct Reconciled {
 }
 
 pub(crate) struct Plan {
-    survey: Survey,
+    pub survey: Survey,
     actions: BTreeMap<Name, Action>,
 }
 
 impl Plan {
-    pub fn new(survey: Survey, origin: Origin, disk: &Disk) -> Result<Self> {
+    /// `own` are the paths that a new directory had before its download.
+    pub fn new(survey: Survey, origin: Origin, own: &BTreeSet<String>) -> Self {
         let mut actions = BTreeMap::new();
         for (name, finding) in &survey.findings {
             let changed_ms = survey.scan.paths.get(name).map_or(0, |stat| stat.stamp.changed_ms());
-            let action = decide(origin, *finding, changed_ms);
+            let is_own = *finding == Finding::Extra && own.contains(&name.to_string());
+            let action = decide(if is_own { Origin::Unknown } else { origin.for_change_at(changed_ms) }, *finding);
             // A file or a link has taken the place of a folder above it, and stays.
             let is_replacement = |it: Name| actions.get(&it) == Some(&Action::Upload) && !survey.is_directory(&it);
             if action != Action::Restore || !name.ancestors().any(is_replacement) {
@@ -56,21 +60,10 @@ impl Plan {
                 *action = Action::RestoreAttributes;
             }
         }
-        let plan = Self { survey, actions };
-        let refused = Vec::from_iter(plan.with(Action::Refuse).map(Name::to_string));
-        if refused.is_empty() {
-            return Ok(plan);
-        }
-        Err(Error::Other(format!(
-            "not_empty: {} has files that differ from the stored ones, and nothing shows which are newer: {}. To get the \
-             stored ones, move these away. To make this directory the stored one, start once with --adopt, which also \
-             deletes there what is missing here",
-            disk.root.display(),
-            names(&refused)
-        )))
+        Self { survey, actions }
     }
 
-    fn with(&self, wanted: Action) -> impl DoubleEndedIterator<Item = &Name> {
+    pub fn with(&self, wanted: Action) -> impl DoubleEndedIterator<Item = &Name> {
         self.actions.iter().filter(move |(_, action)| **action == wanted).map(|(name, _)| name)
     }
 
@@ -90,7 +83,13 @@ impl Plan {
     }
 
     /// Invariant 13: what stands in the way is moved, and never overwritten.
-    pub fn set_aside(&self, disk: &Disk, folder: &Folder, catalog: &Catalog, databases: &BTreeSet<Name>) -> Result<()> {
+    pub fn set_aside(
+        &mut self,
+        disk: &Disk,
+        folder: &Folder,
+        catalog: &Catalog,
+        databases: &BTreeSet<Name>,
+    ) -> Result<()> {
         for path in &self.survey.scan.temporary {
             drop(fs::remove_file(path));
         }
@@ -109,25 +108,37 @@ impl Plan {
             self.survey.is_directory(name)
                 && (!catalog.entries.contains_key(name) || databases.iter().any(|it| it.is_below(name)))
         };
-        let moved = BTreeSet::from_iter(self.with(Action::SetAside).filter(|name| !stays(name)));
+        let mut moved = BTreeSet::from_iter(self.with(Action::SetAside).filter(|name| !stays(name)));
+        let mut mounted = BTreeSet::new();
         if !moved.is_empty() {
             let lost = folder.create_lost(now_ms())?;
             for name in moved.iter().filter(|name| !name.ancestors().skip(1).any(|above| moved.contains(&above))) {
                 let mirror =
                     Some(name.with_suffix(CAPTURE_SUFFIX)).filter(|it| disk.ignores(it) && disk.path(it).is_dir());
                 for name in mirror.iter().chain([*name]) {
-                    folder
-                        .set_aside(name, &lost)
-                        .map_err(Error::io(format!("cannot move {name} to {}", lost.display())))?;
+                    match folder.set_aside(name, &lost) {
+                        Err(error)
+                            if matches!(error.kind(), ErrorKind::ResourceBusy | ErrorKind::ReadOnlyFilesystem) =>
+                        {
+                            mounted.insert(name.clone());
+                        }
+                        result => result.map_err(Error::io(format!("cannot move {name} to {}", lost.display())))?,
+                    }
                 }
             }
-            let moved = names(&Vec::from_iter(moved.into_iter().map(Name::to_string)));
-            log!("warning: these files are not the stored ones, and are now in {}: {moved}", lost.display());
+            moved.retain(|name| !mounted.contains(name));
+            if let Some(moved) = list(moved) {
+                log!("warning: these files are not the stored ones, and are now in {}: {moved}", lost.display());
+            }
         }
         for name in self.with(Action::SetAside).filter(stays).rev() {
             // It fails unless the folder is empty.
             drop(fs::remove_dir(disk.path(name)));
         }
+        if let Some(mounted) = list(&mounted) {
+            log!("warning: these files are mounted and cannot be moved, so they replace the stored ones: {mounted}");
+        }
+        self.actions.extend(mounted.into_iter().map(|name| (name, Action::Upload)));
         Ok(())
     }
 
@@ -140,7 +151,8 @@ impl Plan {
         let written = Vec::from_iter(missing.iter().chain(&existing).map(|(name, _)| *name));
         let failures = Install::new(&disk.root, random()).run(store, options, missing, existing)?;
         if let Some((_, cause)) = failures.first_key_value() {
-            let failed = names(&Vec::from_iter(failures.keys().map(Name::to_string)));
+            damage::hand_over(store, None, options);
+            let failed = list(failures.keys()).unwrap_or_default();
             return Err(Error::Other(format!(
                 "cannot restore {failed}: {cause}. To start without a file, --exclude it"
             )));
@@ -154,6 +166,9 @@ impl Plan {
             match (action, self.survey.scan.paths.get(name)) {
                 (Action::Keep, Some(stat)) => result.known.insert(name, stat),
                 (Action::Upload, Some(stat)) => result.add_unstored(name, stat),
+                (Action::RecordDeletion, _) if self.survey.findings[name] == Finding::Deleted => {
+                    result.add_deleted(name)
+                }
                 (Action::RecordDeletion, _) => result.changes.push(Change::Remove(name.clone())),
                 _ => {}
             }
@@ -172,14 +187,21 @@ impl Plan {
         };
         catalog.pending.iter().filter(is_lost).cloned().collect()
     }
+}
 
-    /// Whether files are missing, and the directory has nothing of its own.
-    pub fn only_restores(&self) -> bool {
-        self.with(Action::Restore).next().is_some() && self.with(Action::Upload).next().is_none()
-    }
+/// Some of the names, for a message. `None` if there are none.
+pub(super) fn list<'a>(all: impl IntoIterator<Item = &'a Name>) -> Option<String> {
+    let all = Vec::from_iter(all.into_iter().map(Name::to_string));
+    (!all.is_empty()).then(|| names(&all))
 }
 
 impl Reconciled {
+    /// Invariant 6: the first cut finds the path gone, and records that after the commits which the disk has kept.
+    pub fn add_deleted(&mut self, name: &Name) {
+        self.known.insert(name, &Stat { kind: Kind::File, attributes: Default::default(), stamp: Default::default() });
+        self.known.distrust(name);
+    }
+
     pub fn add_unstored(&mut self, name: &Name, stat: &Stat) {
         self.known.insert(name, stat);
         self.known.distrust(name);

@@ -1,11 +1,14 @@
 //! Compares a directory with its catalog, for a start and for `db verify`.
 
 use super::catalog::Catalog;
-use super::entry::Kind;
+use super::entry::{CHUNK_BYTES_MAX, Content, Kind, Pinned as _, hash, ranges};
 use super::local::disk::{Disk, Scan};
 use super::local::index::Index;
-use super::local::plan::Finding;
+use super::local::journal::Journal;
+use super::local::plan::{Finding, has_new_zeros, may_follow};
 use super::name::Name;
+use super::store::reader::{Store, is_damage};
+use crate::error::Result;
 use highwater_sqlite::capture::{Event, Options};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -57,7 +60,61 @@ impl Survey {
         Ok(Self { scan, findings })
     }
 
+    /// Marks the missing paths that the last run has seen go.
+    pub fn find_deleted(&mut self, journal: &Journal) {
+        for (name, finding) in &mut self.findings {
+            if *finding == Finding::Missing && journal.has(name) {
+                *finding = Finding::Deleted;
+            }
+        }
+    }
+
+    /// After a crash, marks the differing paths that show no sign of it.
+    pub fn find_later(&mut self, disk: &Disk, store: &Store, catalog: &Catalog) -> Result<()> {
+        for (name, finding) in self.findings.iter_mut().filter(|(_, finding)| **finding == Finding::OtherContents) {
+            let (stat, entry) = (&self.scan.paths[name], &catalog.entries[name]);
+            // The stored version is then only the beginning of an upload, whose zeros may be its own.
+            let is_whole_upload = catalog.pending.contains(name) && disk.extends(name, stat, &entry.content);
+            let is_torn = || Result::Ok(stat.kind == Kind::File && has_lost_block(disk, store, name, &entry.content)?);
+            if is_whole_upload || (may_follow(stat, entry) && !is_torn()?) {
+                *finding = Finding::Later;
+            }
+        }
+        Ok(())
+    }
+
     pub fn is_directory(&self, name: &Name) -> bool {
         self.scan.paths.get(name).is_some_and(|stat| stat.kind == Kind::Directory)
     }
+}
+
+/// A stored chunk is downloaded only if the local file has zeros in its place.
+fn has_lost_block(disk: &Disk, store: &Store, name: &Name, stored: &Content) -> Result<bool> {
+    let (stat, file) = disk.pin(name)?;
+    for (range, chunk) in ranges(stored.chunks()).zip(stored.chunks()) {
+        let local = file.read(range.clone())?;
+        if has_new_zeros(range.start, &local, &[]) && hash(&local) != chunk.hash {
+            match store.contents(chunk) {
+                Ok(bytes) if has_new_zeros(range.start, &local, &bytes) => return Ok(true),
+                Ok(_) => {}
+                // The local file is then the only one.
+                Err(error) if is_damage(&error) => return Ok(false),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    let mut at = stored.bytes();
+    if let Content::Inline(bytes) = stored
+        && has_new_zeros(0, &file.read(0..at)?, bytes)
+    {
+        return Ok(true);
+    }
+    while at < stat.stamp.bytes {
+        let end = stat.stamp.bytes.min((at + 1).next_multiple_of(CHUNK_BYTES_MAX));
+        if has_new_zeros(at, &file.read(at..end)?, &[]) {
+            return Ok(true);
+        }
+        at = end;
+    }
+    Ok(false)
 }

@@ -66,6 +66,9 @@ impl Bypass {
             return action;
         }
         self.record_successors();
+        if let Some(files) = &self.captures.files {
+            files.sync_deletions();
+        }
         if was_protected {
             // The verdict changes before the first response leaves.
             let since = Millis(UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64);

@@ -6,6 +6,7 @@ mod guard;
 mod nested;
 
 pub(crate) use guard::Guard;
+pub(crate) use nested::urls_above;
 pub use nested::{Owner, owners_below};
 
 use crate::config::{Catalog, Contact};
@@ -105,8 +106,6 @@ pub(crate) struct Ownership {
     pub starts: OnceLock<Arc<DirectoryStream>>,
     /// Held during requests, so that a directory's databases share one.
     state: Mutex<State>,
-    /// Held from the read to the write of a change, so that this run's changes do not undo each other.
-    changing: Mutex<()>,
 }
 
 impl Ownership {
@@ -120,7 +119,6 @@ impl Ownership {
             ahead: ReadAhead::default(),
             starts: OnceLock::new(),
             state: Mutex::default(),
-            changing: Mutex::default(),
         }
     }
 
@@ -262,6 +260,7 @@ impl Ownership {
         let mut record = before.clone();
         record.host = Some(host_name());
         record.transfers.clone_from(&state.transfers);
+        record.moving_from = None;
         record.part = state.is_part.unwrap_or(before.part);
         if state.inherited.is_none() {
             record.deployment.clone_from(&self.deployment);
@@ -312,14 +311,14 @@ impl Ownership {
         }
     }
 
-    /// Failed requests are repeated for `timeout`.
-    pub fn update_record(&self, timeout: Duration, edit: impl FnOnce(&mut WriterRecord)) -> Result<()> {
-        let _changing = self.changing.locked();
-        let stream = self.stream_retrying_for(timeout)?;
-        let before = stream.read()?;
-        let mut record = before.clone();
-        edit(&mut record);
-        if record == before { Ok(()) } else { Ok(stream.write(&record)?) }
+    /// Returns the new record. Failed requests are repeated for `timeout`.
+    pub fn update_record(&self, timeout: Duration, edit: impl FnMut(&mut WriterRecord)) -> Result<WriterRecord> {
+        Ok(self.stream_retrying_for(timeout)?.update(edit)?)
+    }
+
+    /// Reads the record again, after this start has changed it.
+    pub fn check_again(&self) -> Result<WriterRecord> {
+        self.read(&mut self.state.locked(), &record_at(&self.url, &self.options)?)
     }
 
     /// What the last start has recorded, which may be another machine's.

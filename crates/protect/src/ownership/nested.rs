@@ -73,7 +73,7 @@ pub(super) fn directory_at(url: &str, options: &Options) -> Result<Option<Writer
 }
 
 /// The URLs at which a directory would hold this one, the nearest first.
-pub(super) fn urls_above(url: &str) -> impl Iterator<Item = &str> {
+pub(crate) fn urls_above(url: &str) -> impl Iterator<Item = &str> {
     let after = |marker: &str| url.find(marker).map(|at| at + marker.len());
     let root = after(STREAM_ROOT).or(after("://")).unwrap_or(url.len());
     url.rmatch_indices('/').filter(move |(at, _)| *at > root).map(|(at, _)| &url[..at])

@@ -1,15 +1,18 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
 use super::outage::outlast;
-use super::{Planned, Start, clashes, empty, moved, vacated};
+use super::{Planned, Ready, Start, clashes, empty, moved, unfinished, vacated};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
 use crate::files::{Disk, Opening, Remembered};
+use crate::inventory::DirectoryRecord;
 use crate::member::{Database, Directory};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
+use crate::record::describe_loss;
+use crate::roster::Roster;
 use crate::tree::Tree;
 use crate::tree::classify::{CAPTURE_SUFFIX, has_stream};
 use crate::tree::files::OsFiles;
@@ -73,11 +76,13 @@ pub(super) struct DirectoryStart<'a> {
     pub tree: &'a mut Tree<OsFiles>,
     /// Set if its other files are protected too.
     pub files: &'a mut Option<Opening>,
+    /// The members that the last listing has found.
+    pub stored: BTreeSet<String>,
 }
 
 impl DirectoryStart<'_> {
     /// Starts the named files together with the directory's.
-    pub fn run(mut self, mut planned: Vec<Planned>) -> Result<DirectoryStream> {
+    pub fn run(mut self, mut planned: Vec<Planned>) -> Result<Ready> {
         let Self { start, directory, .. } = self;
         let url = &directory.ownership.url;
         let named = BTreeSet::from_iter(planned.iter().map(|it| it.name.file.clone()));
@@ -96,7 +101,9 @@ impl DirectoryStart<'_> {
         };
         let is_listed = listed.is_some();
         let mut files = listed.unwrap_or_default();
-        let mut record = self.check_ownership(is_listed, !files.is_empty())?;
+        let record = self.check_ownership(is_listed, !files.is_empty())?;
+        unfinished::refuse_during_move(url, &record, start.config)?;
+        let mut record = unfinished::finish_rollback(start.catalog, &directory.ownership, record)?;
         let transfers = self.transfers(&record);
         self.look_at_files(remembered, is_listed)?;
         moved::discard_mirrors(&mut found, directory, &start.config.options)?;
@@ -122,11 +129,14 @@ impl DirectoryStart<'_> {
             start.launcher.registry.renames.note_recorded(record.renamed.keys().cloned());
         }
         vacated::leave_out_renamed(&mut files, &record.renamed, directory, self.tree, start.launcher)?;
-        let chosen = self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local));
+        let unsent = self.never_sent(&local, &record);
+        let chosen = self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local, &unsent));
         let successors = chosen.transpose()?.unwrap_or_default();
-        if let Some(opening) = self.files {
-            *start.handover.locked() = opening.await_uploads()?;
+        // A local database may show that this is another application's directory, which must get no file.
+        if local.is_empty() {
+            self.prepare_takeover()?;
         }
+        self.warn_of_lost_members(&record);
         // A first upload needs the server, so new databases join as if the program had just created them.
         if !is_listed && start.config.gate.max_wait.is_some() {
             self.tree.revisited.extend(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)));
@@ -136,9 +146,10 @@ impl DirectoryStart<'_> {
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {
             it.is_successor = successors.contains(&it.name.file);
+            it.is_outdated = it.name.is_in_directory() && self.files.as_ref().is_some_and(Opening::is_older_copy);
         }
         let absent = BTreeSet::from_iter(files.into_iter().filter(|file| !file.exists()));
-        start.start_all(planned)?;
+        start.start_all(planned, || if local.is_empty() { Ok(()) } else { self.prepare_takeover() })?;
 
         if !start.databases().iter().any(|database| database.name.is_in_directory())
             && !self.files.as_ref().is_some_and(Opening::has_stored_files)
@@ -160,11 +171,44 @@ impl DirectoryStart<'_> {
             }
             let mut databases = start.databases();
             databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
-            opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect())?;
+            opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect(), &absent)?;
         } else if is_listed {
             Remembered::forget(&directory.root, &start.config.options)?;
         }
-        Ok(stream)
+        let recorded = &record.members & &self.stored;
+        let roster = Roster::new(directory.ownership.clone(), start.launcher.registry.clone(), recorded);
+        Ok(Ready {
+            stream: Some(stream),
+            roster: Some(roster),
+            record: is_listed.then_some(record),
+            ..Ready::default()
+        })
+    }
+
+    /// The work that must not wait until the old machine is fenced.
+    fn prepare_takeover(&mut self) -> Result<()> {
+        if let Some(opening) = self.files {
+            opening.restore_ahead()?;
+            *self.start.handover.locked() = opening.await_uploads()?;
+        }
+        Ok(())
+    }
+
+    /// The databases that the program has created during an earlier run, and of which the URL has never heard.
+    fn never_sent(&self, local: &BTreeSet<PathBuf>, record: &WriterRecord) -> BTreeSet<PathBuf> {
+        let is_unsent = |file: &&PathBuf| {
+            let name = self.tree.relative(file).to_string_lossy();
+            let is_known =
+                [&self.stored, &record.members, &record.transfers].iter().any(|names| names.contains(&*name));
+            !is_known && DirectoryRecord::load(file).is_some() && !has_stream(&OsFiles::default(), file)
+        };
+        local.iter().filter(is_unsent).cloned().collect()
+    }
+
+    fn warn_of_lost_members(&self, record: &WriterRecord) {
+        for member in record.members.difference(&self.stored) {
+            log!("warning: {}", describe_loss(&self.directory.ownership.url, member));
+        }
     }
 
     /// Precedes the start of any database, whose commits must then wait for their files.
@@ -177,6 +221,10 @@ impl DirectoryStart<'_> {
         let mut disk = Disk { root: root.clone(), excluded: excluded.clone(), foreign: self.tree.foreign.clone() };
         for ownership in self.start.ownerships {
             disk.leave_out_bucket(&ownership.url);
+        }
+        // Only a directory that has the files may take the place of a catalog whose root is lost.
+        if config.options.adopt && remembered.had_files_at(&ownership.url) {
+            self.start.catalog.abandon_remains(&ownership.url);
         }
         let opening =
             Opening::look(config, &ownership.url, disk, remembered, is_listed.then_some(self.tree.has_catalog))?;
@@ -228,7 +276,7 @@ impl DirectoryStart<'_> {
         vacated::leave_out_renamed(&mut later, &record.renamed, self.directory, self.tree, self.start.launcher)?;
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
-        self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?)
+        self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?, || Ok(()))
     }
 
     fn check_ownership(&self, is_listed: bool, has_streams: bool) -> Result<WriterRecord> {
@@ -266,6 +314,7 @@ impl DirectoryStart<'_> {
             let text = format!("{url} is one database, so PATH must be its file. A directory needs another URL");
             return Err(Error::Usage(text));
         }
+        self.stored = &listing.databases | &listing.catalogs;
         self.tree.has_catalog |= listing.catalogs.contains("");
         let mut files = BTreeSet::from_iter(listing.databases.iter().map(|name| root.join(name)));
         files.retain(|file| !known.contains(file) && !self.tree.is_excluded(file) && !self.tree.is_foreign(file));
@@ -299,7 +348,7 @@ impl DirectoryStart<'_> {
             if transfers.contains(file) {
                 objection = empty::objection(self.start.catalog, self.start.config, (&name.url, file), true)?;
             }
-            planned.push(Planned { name, objection, is_listed, is_successor: false });
+            planned.push(Planned { name, objection, is_listed, is_successor: false, is_outdated: false });
         }
         Ok(planned)
     }

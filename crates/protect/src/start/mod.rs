@@ -8,6 +8,7 @@ mod empty;
 mod moved;
 mod outage;
 mod summary;
+mod unfinished;
 mod vacated;
 
 pub(crate) use checks::{Checked, check};
@@ -17,13 +18,15 @@ use crate::error::{Error, Result};
 use crate::files::{Handover, Opening};
 use crate::member::{Database, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
+use crate::roster::Roster;
 use crate::tree::Tree;
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
 use directory::DirectoryStart;
 use highwater_base::Lock as _;
 use highwater_parallel::Jobs;
-use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, awaits_first_upload};
+use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload};
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -34,10 +37,14 @@ const WORKING_MAX: usize = 16;
 const AWAKE_MAX: usize = 32;
 
 /// What a start leaves to the run, besides the databases in the launcher's registry.
+#[derive(Default)]
 pub(crate) struct Ready {
     pub tree: Option<Tree<OsFiles>>,
     pub stream: Option<DirectoryStream>,
     pub files: Option<Opening>,
+    pub roster: Option<Roster>,
+    /// The directory's record. `None` in an outage.
+    pub record: Option<WriterRecord>,
     pub ownerships: Vec<Arc<Ownership>>,
 }
 
@@ -50,6 +57,8 @@ struct Planned {
     is_listed: bool,
     /// The database is new, and its stream holds a database that was deleted.
     is_successor: bool,
+    /// Its directory is an older copy of the stored one.
+    is_outdated: bool,
 }
 
 struct Start<'a> {
@@ -78,12 +87,13 @@ pub(crate) fn run(
         handover: Mutex::default(),
     };
     let planned = named.into_iter().map(|name| start.plan_named(name)).collect::<Result<_>>()?;
-    let mut stream = None;
+    let mut ready = Ready::default();
     let mut files = None;
     if let Some((directory, tree)) = directory.as_ref().zip(tree.as_mut()) {
-        stream = Some(DirectoryStart { start: &start, directory, tree, files: &mut files }.run(planned)?);
+        ready = DirectoryStart { start: &start, directory, tree, files: &mut files, stored: BTreeSet::new() }
+            .run(planned)?;
     } else {
-        start.start_all(planned)?;
+        start.start_all(planned, || Ok(()))?;
         start.enter()?;
     }
     let (found, named): (Vec<_>, Vec<_>) = start.databases().into_iter().partition(|it| it.name.is_in_directory());
@@ -104,7 +114,7 @@ pub(crate) fn run(
     if let Some(files) = &files {
         files.announce();
     }
-    Ok(Ready { tree, stream, files, ownerships })
+    Ok(Ready { tree, files, ownerships, ..ready })
 }
 
 fn announce(path: &Path, summary: &str, ownership: &Ownership) {
@@ -120,13 +130,14 @@ impl Start<'_> {
     fn plan_named(&self, name: Named) -> Result<Planned> {
         let needs_stream = !has_stream(&OsFiles::default(), &name.file);
         let record = name.ownership.check(self.catalog, Nesting::File, needs_stream)?;
+        unfinished::refuse_during_move(&name.url, &record, self.config)?;
         let mut objection = None;
         let is_transfer = record.transfers.contains(&name.relative);
         let is_cleared = !is_transfer && name.ownership.ahead.has_litestream_replica.get() == Some(&false);
         if checks::is_absent(&name.file) && !is_cleared {
             objection = empty::objection(self.catalog, self.config, (&name.url, &name.file), is_transfer)?;
         }
-        Ok(Planned { name, objection, is_listed: true, is_successor: false })
+        Ok(Planned { name, objection, is_listed: true, is_successor: false, is_outdated: false })
     }
 
     /// Records this start at its URLs, once. A start that is refused must not mark them.
@@ -146,7 +157,8 @@ impl Start<'_> {
     }
 
     /// No stream is claimed unless every start can go ahead. A refused one would fence the machine that runs them.
-    fn start_all(&self, planned: Vec<Planned>) -> Result<()> {
+    /// `before_claims` runs once that is known.
+    fn start_all(&self, planned: Vec<Planned>, before_claims: impl FnOnce() -> Result<()>) -> Result<()> {
         let starts_asleep = planned.len() > AWAKE_MAX;
         let is_refused = AtomicBool::new(false);
         let decided = Jobs::new(WORKING_MAX, planned).map(|it| {
@@ -157,13 +169,15 @@ impl Start<'_> {
             is_refused.fetch_or(decided.is_err(), Ordering::SeqCst);
             Some(decided)
         });
-        let may_claim = || !is_refused.load(Ordering::SeqCst) && self.enter().is_ok();
+        let is_refused = is_refused.into_inner();
+        let prepared = if is_refused { Ok(()) } else { before_claims() };
+        let may_claim = || !is_refused && prepared.is_ok() && self.enter().is_ok();
         let results = Jobs::new(WORKING_MAX, decided.into_iter().flatten()).map(|decided| -> Result<_> {
             let (launch, pending) = decided?;
             let capture = pending.claim(&may_claim)?;
             Ok(capture.map(|capture| self.launcher.complete(launch, capture)))
         });
-        let mut failure = self.entered.get().cloned().and_then(Result::err);
+        let mut failure = prepared.err().or(self.entered.get().cloned().and_then(Result::err));
         for result in results {
             match result {
                 Ok(database) => self.launcher.registry.databases.locked().extend(database),
@@ -176,10 +190,11 @@ impl Start<'_> {
     }
 
     fn decide(&self, planned: Planned, starts_asleep: bool) -> Result<(Launch, PendingStart)> {
-        let Planned { name, objection, is_listed, is_successor } = planned;
+        let Planned { name, objection, is_listed, is_successor, is_outdated } = planned;
         self.make_room_for_adoption(&name);
         let (launch, mut options, mut setup) = self.launcher.prepare(name, is_listed);
         options.adopt |= is_successor;
+        setup.is_outdated = is_outdated;
         let name = &launch.name;
         setup.skips_missing = name.is_in_directory() || objection.is_some();
         setup.starts_asleep = name.is_in_directory() && starts_asleep;

@@ -5,6 +5,7 @@
 mod jobs;
 
 use crate::commands::push::system_sqlite;
+use crate::formats::reserved::protects_header;
 use crate::local::bind::BindError;
 use crate::local::engine::{Engine, OpenOptions};
 use crate::local::outbox::detect::file_may_have_outbox;
@@ -145,11 +146,13 @@ impl Rollback {
     /// # Errors
     /// The copies cannot be read.
     pub fn was_applied(&self) -> io::Result<bool> {
-        let cookie = |path: &Path| {
-            let mut bytes = [0; 4];
-            self.disk.open(path, OpenMode::Read)?.read_exact_at(&mut bytes, SCHEMA_COOKIE as u64).map(|()| bytes)
-        };
-        Ok(self.is_current && cookie(&self.earlier)? != cookie(&self.current)?)
+        Ok(self.is_current && self.cookie(&self.earlier)? != self.cookie(&self.current)?)
+    }
+
+    fn cookie(&self, path: &Path) -> io::Result<u32> {
+        let mut bytes = [0; 4];
+        self.disk.open(path, OpenMode::Read)?.read_exact_at(&mut bytes, SCHEMA_COOKIE as u64)?;
+        Ok(u32::from_be_bytes(bytes))
     }
 
     /// Fences the writer ahead of [`Self::apply`], and counts what it has committed meanwhile.
@@ -160,6 +163,18 @@ impl Rollback {
         self.is_current &= last == self.last;
         self.last = last;
         Ok(())
+    }
+
+    /// Makes [`Self::apply`] commit although the target [is current](Self::is_current). The next start then sets aside
+    /// the changes that its machine has never sent. Returns `false` if the file's header cannot be changed for that.
+    /// # Errors
+    /// The copies cannot be used.
+    pub fn force_commit(&self) -> io::Result<bool> {
+        let earlier = self.disk.open(&self.earlier, OpenMode::Write)?;
+        if !self.can_be_undone() || protects_header(&*earlier)? {
+            return Ok(false);
+        }
+        repair::raise_schema_cookie(&*earlier, self.cookie(&self.current)?).map(|()| true)
     }
 
     /// Takes the database over, and commits the earlier state. Readers of the stream see all of it or none.
@@ -195,7 +210,8 @@ impl Rollback {
         let undone = self.current.with_file_name("undone.db");
         self.disk.rename(&self.current, &undone)?;
         let undone_job_effects = count_undone_effects(remote, (&self.earlier, &undone), self.target);
-        if let Some(api) = self.has_outbox.then(system_sqlite).flatten() {
+        let undoes_commits = !self.is_current || previous != self.last;
+        if let Some(api) = (self.has_outbox && undoes_commits).then(system_sqlite).flatten() {
             jobs::cancel(api, remote, (&self.earlier, &undone), self.target + 1..=previous)?;
         }
         let bytes = self.disk.open(&self.earlier, OpenMode::Read)?.length()?;

@@ -85,6 +85,11 @@ impl Layout {
         self.folder.join("role.json")
     }
 
+    /// Exists from when a command finds the stream damaged until a snapshot has repaired it.
+    pub(crate) fn damage_mark(&self) -> PathBuf {
+        self.folder.join("damaged")
+    }
+
     /// The result of the last snapshot attempt, as JSON.
     pub(crate) fn snapshot_state(&self) -> PathBuf {
         self.folder.join("snapshot.json")

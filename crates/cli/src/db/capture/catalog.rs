@@ -1,7 +1,7 @@
 //! Gives a run the executable's servers and buckets.
 
 use crate::db::holder::{self, Below, Holder};
-use crate::db::{captured, directory, list};
+use crate::db::{captured, directory, list, rollback};
 use crate::exit::{self, Status};
 use highwater_client::{Nodes, SetupError, UrlError};
 use highwater_protect::{Catalog, Config, Contact, Error, Listing};
@@ -78,6 +78,10 @@ impl Catalog for Stores {
 
     fn has_litestream_replica(&self, url: &str) -> Result<bool, Error> {
         self.holder(url).has_litestream_replica().map_err(typed)
+    }
+
+    fn finish_rollback(&self, url: &str) -> Result<(), Error> {
+        rollback::finish(url, self.nodes.as_ref()).map_err(typed)
     }
 
     fn abandon_remains(&self, url: &str) -> bool {

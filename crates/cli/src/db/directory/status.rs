@@ -109,6 +109,9 @@ fn unprotected_reason(rows: &[Row], inventory: &Inventory) -> Option<String> {
         let (count, all) = (unprotected.len(), rows.len());
         return Some(format!("{count} of {all} database(s) are not protected, such as {}: {reason}", file.display()));
     }
+    if let Some(condition) = &inventory.condition {
+        return Some(format!("not protected: {condition}"));
+    }
     if let Some(condition) = inventory.files.as_ref().and_then(|files| files.condition.as_ref()) {
         return Some(format!("the other files are not protected: {condition}"));
     }

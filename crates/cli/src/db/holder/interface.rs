@@ -104,6 +104,11 @@ impl Below {
         self.catalogs.contains("")
     }
 
+    /// The relative paths of its databases and catalogs.
+    pub fn members(&self) -> BTreeSet<String> {
+        self.databases.iter().map(|(name, _)| name).chain(&self.catalogs).cloned().collect()
+    }
+
     pub fn is_directory(&self) -> bool {
         !self.is_database && (self.has_files() || !self.databases.is_empty())
     }

@@ -30,8 +30,16 @@ pub(super) fn covered(url: &str, options: &Options) -> Result<(Listing, Vec<Stri
     Ok(if own.databases.is_empty() && own.catalogs.is_empty() { (listing, Vec::new()) } else { (own, others) })
 }
 
-/// Must precede the close of any stream. A start at the new URL is then refused, instead of running on nothing.
-pub(super) fn begin(from: &str, to: &str, options: &Options) -> Result<()> {
+/// The URLs to which an interrupted run of this move may have copied. `None` unless it has kept every start away since.
+pub(super) fn earlier_copies(from: &str, to: &str, options: &Options) -> Result<Option<Vec<String>>> {
+    let record = highwater_protect::record::read(to, options).map_err(capture::failure)?;
+    let urls = record.transfers.iter().map(|name| stream_url(to, name).trim_end_matches('/').to_owned());
+    Ok((record.moving_from.as_deref() == Some(from)).then(|| urls.collect()))
+}
+
+/// Must precede any copy. A start at the new URL is then refused, instead of running on nothing. With `is_unused`, it
+/// tries to reserve that URL, which refuses a start also on a copy, and returns whether it has.
+pub(super) fn begin(from: &str, to: &str, is_unused: bool, options: &Options) -> Result<bool> {
     let (mut listing, others) = covered(from, options)?;
     for other in others {
         eprintln!("highwater: warning: {} is another protected directory, and is not moved", stream_url(from, &other));
@@ -40,11 +48,14 @@ pub(super) fn begin(from: &str, to: &str, options: &Options) -> Result<()> {
         eprintln!("highwater: the history of {name} stays at {from}, because the program has renamed that database");
     }
     let mut carry = || {
+        let mut reserves = is_unused;
         if listing.is_database {
             listing.databases = [String::new()].into();
         } else {
             for owner in owners_below(from, &listing, options)? {
                 let url = stream_url(to, &owner.name);
+                // Such a directory's starts read only its own record.
+                reserves &= !owner.is_directory;
                 if owner.is_directory && !DirectoryStream::exists(&url, options)? {
                     DirectoryStream::new(&url, options)?.claim()?;
                 }
@@ -53,27 +64,34 @@ pub(super) fn begin(from: &str, to: &str, options: &Options) -> Result<()> {
         }
         let old = unless_forbidden(record_at(from, options)?.read().map_err(Error::from))?;
         keep_name(to, old.deployment, options)?;
-        unless_forbidden(change(to, options, |record| record.transfers.clone_from(&listing.databases)))
+        let recorded = change(to, options, |record| {
+            if record.moving_from.as_deref() != Some(from) {
+                record.transfers.clear();
+            }
+            record.transfers.extend(listing.databases.iter().cloned());
+            record.moving_from = reserves.then(|| from.to_owned());
+        });
+        unless_forbidden(recorded.map(|()| reserves))
     };
     carry().map_err(capture::failure)
 }
 
 pub(super) fn end(to: &str, options: &Options) -> Result<()> {
-    unless_forbidden(change(to, options, |record| record.transfers.clear())).map_err(capture::failure)
+    let ended = change(to, options, |record| {
+        record.transfers.clear();
+        record.moving_from = None;
+    });
+    unless_forbidden(ended).map_err(capture::failure)
 }
 
 /// A name that the new URL has already is the later choice.
 fn keep_name(url: &str, name: Option<String>, options: &Options) -> Result<(), Error> {
     let Some(name) = name else { return Ok(()) };
-    change(url, options, |record| _ = record.deployment.get_or_insert(name))
+    change(url, options, |record| _ = record.deployment.get_or_insert(name.clone()))
 }
 
-fn change(url: &str, options: &Options, edit: impl FnOnce(&mut WriterRecord)) -> Result<(), Error> {
-    let stream = record_at(url, options)?;
-    let before = stream.read()?;
-    let mut record = before.clone();
-    edit(&mut record);
-    if record == before { Ok(()) } else { Ok(stream.write(&record)?) }
+fn change(url: &str, options: &Options, edit: impl FnMut(&mut WriterRecord)) -> Result<(), Error> {
+    Ok(record_at(url, options)?.update(edit).map(drop)?)
 }
 
 /// A key or a plan may allow only the database's own stream.

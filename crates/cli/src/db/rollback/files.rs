@@ -9,7 +9,7 @@ use highwater_client::Nodes;
 use highwater_protect::files::{Stored, Takeover};
 
 pub(super) struct Files {
-    current: Stored,
+    pub current: Stored,
     pub past: Stored,
     /// The databases go back to this time, at which they named only the files of `past`.
     pub databases_at: Millis,

@@ -2,6 +2,10 @@
 
 mod directory;
 mod files;
+mod plan;
+mod record;
+
+pub(super) use directory::finish;
 
 use super::local::disk;
 use super::subject::{Prefer, resolve};

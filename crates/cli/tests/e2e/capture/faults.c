@@ -1,7 +1,7 @@
 // Injects faults into a process through LD_PRELOAD.
 // KILL_AT=N kills it after its Nth change of a directory entry. While the file FULL_FLAG exists, files below a
 // `-capture` directory cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced. While the file
-// THREAD_FLAG exists, no thread starts.
+// THREAD_FLAG exists, no thread starts. KILL_AT_OBJECT=N kills it before its Nth write to a `file://` bucket.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -26,11 +26,15 @@ int rename(const char *from, const char *to) { return counted(REAL(rename)(from,
 int unlink(const char *path) { return counted(REAL(unlink)(path)); }
 int linkat(int a, const char *from, int b, const char *to, int flags) { return counted(REAL(linkat)(a, from, b, to, flags)); }
 
-static int is_affected(const char *variable, int file, const char *name) {
-    const char *flag = getenv(variable);
+static int has_name(int file, const char *name) {
     char link[64], path[4096] = "";
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
-    return flag && access(flag, F_OK) == 0 && readlink(link, path, sizeof path - 1) > 0 && strstr(path, name);
+    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, name);
+}
+
+static int is_affected(const char *variable, int file, const char *name) {
+    const char *flag = getenv(variable);
+    return flag && access(flag, F_OK) == 0 && has_name(file, name);
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
@@ -43,6 +47,9 @@ ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
 }
 
 int fdatasync(int file) {
+    static _Atomic int objects;
+    const char *at = getenv("KILL_AT_OBJECT");
+    if (at && has_name(file, "/replica/") && ++objects == atoi(at)) kill(getpid(), SIGKILL);
     if (is_affected("SYNC_FLAG", file, ".db-wal")) {
         errno = EIO;
         return -1;

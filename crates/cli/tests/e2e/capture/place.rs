@@ -118,6 +118,11 @@ impl Place {
         self.environment.push(("HIGHWATER_TOKEN", key.leak().trim()));
     }
 
+    pub fn server(&mut self) -> &mut Server {
+        let Holder::Server(server) = &mut self.holder else { panic!("it is a bucket") };
+        server
+    }
+
     /// A directory goes down as an unmounted disk does.
     pub fn set_down(&mut self, is_down: bool) {
         let (mounted, unmounted) = (self.path("replica"), self.path("unmounted"));

@@ -103,7 +103,11 @@ impl Inbox {
 
     /// Invariant 1: a change that no pass has taken needs the next one, even if a cut is running.
     pub fn ticket(&self) -> u64 {
-        if self.events.is_empty() || active(Bug::FilesReleaseEarly) { self.busy_pass } else { self.pass + 1 }
+        if self.events.is_empty() || active(Bug::FilesReleaseEarly) { self.busy_pass } else { self.next_pass() }
+    }
+
+    pub fn next_pass(&self) -> u64 {
+        self.pass + 1
     }
 
     pub fn covers(&self, ticket: u64) -> bool {

@@ -147,6 +147,10 @@ impl<H: Host> Cutter<H> {
         self.incomplete_since.is_some() || self.awaits_deletions()
     }
 
+    pub fn has_unstored_deletions(&self) -> bool {
+        !self.deletions.is_empty()
+    }
+
     pub fn awaits_deletions(&self) -> bool {
         self.deletions.awaited(self.oldest_pending()).next().is_some()
     }

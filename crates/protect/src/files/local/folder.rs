@@ -2,15 +2,18 @@
 
 use super::disk::Disk;
 use super::index::Index;
+use super::journal::Journal;
 use super::mappings;
 use super::plan::LastRun;
 use crate::error::{Error, Result};
 use crate::files::catalog::WriterId;
 use crate::files::name::Name;
 use crate::tree::classify::{PRIVATE_FOLDER, PRIVATE_RECORD};
+use highwater_client::code::Code;
+use highwater_sqlite::capture::Condition;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
@@ -20,6 +23,7 @@ const VERSION: u32 = 1;
 /// A run locks it. It holds the number of the last cut that was begun.
 const CUTS: &str = "cuts";
 const INDEX: &str = "index";
+const JOURNAL: &str = "deleted";
 const STATUS: &str = "status.json";
 const LOST: &str = "lost";
 /// A program that has moved the folder away may be about to move another in, which a new one would fail.
@@ -34,6 +38,12 @@ pub(crate) struct Record {
     pub incarnation: u64,
     /// The last run, and the starts since then that were interrupted.
     pub writers: Vec<WriterId>,
+    /// The epoch of the last run's claim. A run that has recorded it has also synced the number of each cut.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u64>,
+    /// Until its first claim, the paths that the directory had before the download, and that are not stored.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub own: BTreeSet<String>,
     pub boot: String,
     /// The folder's inode and its time of birth. A copy has others.
     pub folder: (u64, u64),
@@ -76,10 +86,12 @@ pub struct Status {
 }
 
 /// What a command asks of a run, by creating a file. The run deletes that after its cut.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Request {
     Flush,
     Dismiss,
+    /// It has a line for each chunk that could not be read.
+    Repair,
 }
 
 impl Request {
@@ -87,6 +99,7 @@ impl Request {
         root.join(PRIVATE_FOLDER).join(match self {
             Self::Flush => "flush",
             Self::Dismiss => "dismiss",
+            Self::Repair => "damaged",
         })
     }
 
@@ -96,6 +109,31 @@ impl Request {
             _ => Ok(self.file(root)),
         }
     }
+}
+
+/// Has the writer check its catalog and these chunks, now or at its next start.
+pub(crate) fn request_repair(root: &Path, chunks: &BTreeSet<String>) -> io::Result<()> {
+    append(root, &Request::Repair.file(root), &String::from_iter(chunks.iter().map(|chunk| format!("{chunk}\n"))))
+}
+
+pub(crate) fn needs_repair() -> Condition {
+    Condition::coded(Code::Damaged, "stored files are lost, and are being replaced from this directory")
+}
+
+/// Only root can give it to the directory's owner.
+fn open_file(root: &Path, path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+    let file = options.create(true).truncate(false).custom_flags(libc::O_NOFOLLOW).open(path)?;
+    let root = root.metadata()?;
+    drop(fchown(&file, Some(root.uid()), Some(root.gid())));
+    Ok(file)
+}
+
+/// Appends durably to a file of the folder.
+fn append(root: &Path, path: &Path, text: &str) -> io::Result<()> {
+    let mut file = open_file(root, path, File::options().append(true))?;
+    file.write_all(text.as_bytes())?;
+    file.sync_data()?;
+    File::open(root.join(PRIVATE_FOLDER))?.sync_all()
 }
 
 pub(crate) fn boot() -> String {
@@ -128,6 +166,8 @@ impl Status {
     pub fn of(root: &Path) -> Option<Self> {
         let folder = root.join(PRIVATE_FOLDER);
         let Record { url, closed_ms, .. } = Record::of(root).filter(|record| !record.url.is_empty())?;
+        // Before the status, which the run changes before it removes the request.
+        let is_damaged = Request::Repair.file(root).exists();
         let published = fs::read(folder.join(STATUS)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
         let starting = || Self { condition: Some("its start has not ended".to_owned()), ..Self::default() };
         let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
@@ -137,6 +177,8 @@ impl Status {
             Self { url, running, closed: !running && closed_ms.is_some(), lost, ..published.unwrap_or_else(starting) };
         if !running {
             status.condition = Some("protect is not running".to_owned());
+        } else if is_damaged {
+            status.condition = Some(needs_repair().message);
         }
         Some(status)
     }
@@ -222,6 +264,7 @@ impl Folder {
         Some(LastRun {
             writers: record.writers.clone(),
             cuts: self.cuts,
+            epoch: record.epoch,
             is_same_boot: record.boot == boot(),
             is_same_folder: identity(&self.path) == Some(record.folder) && record.mounts == *mounts,
             closed_ms: record.closed_ms,
@@ -244,11 +287,7 @@ impl Folder {
     }
 
     fn open_file(&self, path: &Path) -> io::Result<File> {
-        let mut options = File::options();
-        let file = options.create(true).truncate(false).write(true).custom_flags(libc::O_NOFOLLOW).open(path)?;
-        let root = self.root.metadata()?;
-        drop(fchown(&file, Some(root.uid()), Some(root.gid())));
-        Ok(file)
+        open_file(&self.root, path, File::options().write(true))
     }
 
     fn is_locked(&self) -> bool {
@@ -316,14 +355,29 @@ impl Folder {
         self.cuts = cuts;
         if let Some(lock) = &self.lock {
             // The next start then sets differing files aside.
-            drop(lock.write_all_at(&cuts.to_le_bytes(), 0));
+            drop(lock.write_all_at(&cuts.to_le_bytes(), 0).and_then(|()| lock.sync_data()));
         }
     }
 
-    /// Like [`Self::set_cuts`], but durable, because a start trusts the number of a run that has closed.
     pub fn add_cut_after_close(&mut self) {
         self.set_cuts(self.cuts + 1);
-        drop(self.lock.as_ref().map(File::sync_data));
+    }
+
+    pub fn load_journal(&self) -> Journal {
+        Journal::decode(&String::from_utf8_lossy(&fs::read(self.path.join(JOURNAL)).unwrap_or_default()))
+    }
+
+    pub fn append_to_journal(&self, lines: &str) {
+        let is_written = lines.is_empty() || append(&self.root, &self.path.join(JOURNAL), lines).is_ok();
+        // The lines may have taken a deletion back. Without a journal, a start restores and names every missing file.
+        if !is_written {
+            self.remove_journal();
+        }
+    }
+
+    pub fn remove_journal(&self) {
+        // Most runs have none.
+        drop(fs::remove_file(self.path.join(JOURNAL)).and_then(|()| File::open(&self.path)?.sync_all()));
     }
 
     /// Invariant 10: the program's own restore may move or replace the folder.

@@ -1,12 +1,13 @@
 //! The directory on this machine.
 //!
-//! `disk` reads it, `install` restores into it, and `plan` decides what a start does with each path. `folder` and
-//! `index` are what Highwater keeps there.
+//! `disk` reads it, `install` restores into it, and `plan` decides what a start does with each path. `folder`,
+//! `index` and `journal` are what Highwater keeps there.
 
 pub(crate) mod disk;
 pub(crate) mod folder;
 pub(crate) mod index;
 pub(crate) mod install;
+pub(crate) mod journal;
 pub(crate) mod mappings;
 pub(crate) mod mounts;
 pub(crate) mod plan;

@@ -1,8 +1,13 @@
-//! Decides what a start does with each path. It does no I/O.
+//! Decides once what the disk is to the stored state, and from that what a start does with each path and each database.
+//! It does no I/O, and the table in `docs/reference/databases.md` is its test.
 //!
 //! Invariant 13: no decision destroys a local file, and none lets an older one replace what was confirmed.
 
 use crate::files::catalog::{Catalog, WriterId};
+use crate::files::entry::{Entry, Kind, Stat};
+
+/// A file system loses unsynced data in blocks of this size.
+const BLOCK_BYTES: u64 = 4_096;
 
 /// How the directory relates to the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -11,9 +16,11 @@ pub(crate) enum Origin {
     First,
     /// This directory wrote last.
     Own,
-    /// The same, but a power loss or a copy may have torn the files that changed up to this time.
-    Torn { until_ms: u64 },
-    /// Another machine, or a later state of this directory, has written since.
+    /// The same, but a crash of the machine may have torn the files that changed up to this time.
+    Crashed { until_ms: u64 },
+    /// A copy of the directory that wrote last. Its files may have been copied at different moments.
+    Copied,
+    /// Another machine, a rollback, or a later state of this directory has written since.
     Outdated,
     /// It has no record of this catalog.
     Unknown,
@@ -27,21 +34,47 @@ pub(crate) struct LastRun {
     pub writers: Vec<WriterId>,
     /// The number of the last cut that it began.
     pub cuts: u64,
+    /// That of its claim. `None` if it did not sync that number.
+    pub epoch: Option<u64>,
     pub is_same_boot: bool,
     pub is_same_folder: bool,
     pub closed_ms: Option<u64>,
 }
 
-pub(crate) fn origin(catalog: &Catalog, last: Option<&LastRun>) -> Origin {
-    match last {
-        _ if catalog.cuts == 0 => Origin::First,
-        None => Origin::Unknown,
-        Some(last) if !last.writers.contains(&catalog.claim.writer) => Origin::Outdated,
-        // Only a power loss during a run can have lost the number.
-        Some(last) if last.cuts < catalog.cuts && (last.is_same_boot || last.closed_ms.is_some()) => Origin::Outdated,
-        Some(LastRun { is_same_folder: false, .. }) => Origin::Torn { until_ms: u64::MAX },
-        Some(LastRun { is_same_boot: true, .. }) => Origin::Own,
-        Some(last) => Origin::Torn { until_ms: last.closed_ms.unwrap_or(u64::MAX) },
+/// With `is_damaged`, the catalog may lack any claim or cut.
+pub(crate) fn origin(catalog: &Catalog, is_damaged: bool, last: Option<&LastRun>) -> Origin {
+    if catalog.cuts == 0 && !is_damaged {
+        return Origin::First;
+    }
+    let Some(last) = last else { return Origin::Unknown };
+    let has_lost_claim = is_damaged && last.epoch > Some(catalog.claim.epoch);
+    // Only a crash during a run can have lost a number that was not synced.
+    let is_number_sure = last.epoch.is_some() || last.is_same_boot || last.closed_ms.is_some();
+    let has_claimed_last = last.writers.contains(&catalog.claim.writer) || has_lost_claim;
+    if !has_claimed_last || (last.cuts < catalog.cuts && is_number_sure) {
+        Origin::Outdated
+    } else if !last.is_same_folder || !is_number_sure {
+        Origin::Copied
+    } else if last.is_same_boot {
+        Origin::Own
+    } else {
+        Origin::Crashed { until_ms: last.closed_ms.unwrap_or(u64::MAX) }
+    }
+}
+
+impl Origin {
+    pub fn wrote_last(self) -> bool {
+        matches!(self, Self::Own | Self::Crashed { .. } | Self::Copied)
+    }
+
+    /// Whether a database may keep changes that its stream lacks. Their rows may name the files beside it.
+    pub fn keeps_unsent_commits(self) -> bool {
+        self != Self::Outdated
+    }
+
+    /// A path that has changed after an orderly stop was edited, and not torn.
+    pub fn for_change_at(self, changed_ms: u64) -> Self {
+        if matches!(self, Self::Crashed { until_ms } if changed_ms > until_ms) { Self::Own } else { self }
     }
 }
 
@@ -51,7 +84,11 @@ pub(crate) enum Finding {
     Same,
     OtherAttributes,
     OtherContents,
+    /// It differs, [may follow](may_follow) the stored version, and has no [new zeros](has_new_zeros).
+    Later,
     Missing,
+    /// It is missing, and the last run has seen it go.
+    Deleted,
     Extra,
 }
 
@@ -67,19 +104,35 @@ pub(crate) enum Action {
     Refuse,
 }
 
-/// `changed_ms` is when the local path last changed.
-pub(crate) fn decide(origin: Origin, finding: Finding, changed_ms: u64) -> Action {
+pub(crate) fn decide(origin: Origin, finding: Finding) -> Action {
     match (finding, origin) {
         (Finding::Same, _) => Action::Keep,
-        (Finding::Missing, Origin::Adopted) => Action::RecordDeletion,
-        (Finding::Missing, _) => Action::Restore,
+        (Finding::Missing | Finding::Deleted, Origin::Adopted) => Action::RecordDeletion,
+        (Finding::Deleted, Origin::Own | Origin::Crashed { .. }) => Action::RecordDeletion,
+        (Finding::Missing | Finding::Deleted, _) => Action::Restore,
         (Finding::Extra, Origin::Outdated) => Action::SetAside,
         (Finding::Extra, _) | (_, Origin::First | Origin::Own | Origin::Adopted) => Action::Upload,
-        (_, Origin::Torn { until_ms }) if changed_ms > until_ms => Action::Upload,
+        (Finding::Later, Origin::Crashed { .. }) => Action::Upload,
         (Finding::OtherAttributes, _) => Action::RestoreAttributes,
-        (Finding::OtherContents, Origin::Unknown) => Action::Refuse,
-        (Finding::OtherContents, _) => Action::SetAside,
+        (Finding::OtherContents | Finding::Later, Origin::Unknown) => Action::Refuse,
+        (Finding::OtherContents | Finding::Later, _) => Action::SetAside,
     }
+}
+
+/// Whether a local path is newer than the stored one, and a crash cannot have cut it short.
+pub(crate) fn may_follow(local: &Stat, stored: &Entry) -> bool {
+    local.attributes.modified_ns > stored.attributes.modified_ns
+        && (local.kind != Kind::File || local.stamp.bytes >= stored.content.bytes())
+}
+
+/// Whether a part of a file, which begins at `offset`, has zeros in a whole block where its stored version has none.
+pub(crate) fn has_new_zeros(offset: u64, local: &[u8], stored: &[u8]) -> bool {
+    let (first, rest) = local.split_at(local.len().min((BLOCK_BYTES - offset % BLOCK_BYTES) as usize));
+    let mut end = 0;
+    std::iter::once(first).chain(rest.chunks(BLOCK_BYTES as usize)).any(|block| {
+        end += block.len();
+        block.iter().all(|byte| *byte == 0) && stored.get(end - block.len()..end) != Some(block)
+    })
 }
 
 #[cfg(test)]
@@ -87,26 +140,74 @@ mod tests {
     use super::*;
     use crate::files::catalog::Claim;
 
-    #[test]
-    fn only_the_last_writers_intact_file_replaces_a_stored_one() {
+    const MANUAL: &str = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/reference/databases.md"));
+
+    /// Each way in which a disk can be what a row of the manual calls it.
+    fn origins(words: &str) -> Vec<Origin> {
         let catalog = Catalog { cuts: 5, claim: Claim { epoch: 2, writer: 7 }, ..Catalog::default() };
-        let own = LastRun { writers: vec![7], cuts: 5, is_same_boot: true, is_same_folder: true, closed_ms: None };
+        let own = LastRun {
+            writers: vec![7],
+            cuts: 5,
+            epoch: Some(2),
+            is_same_boot: true,
+            is_same_folder: true,
+            closed_ms: None,
+        };
         let rebooted = LastRun { is_same_boot: false, ..own.clone() };
-        let table = [
-            (Some(own.clone()), Action::Upload, Action::Upload),
-            (Some(LastRun { cuts: 6, ..own.clone() }), Action::Upload, Action::Upload),
-            (Some(LastRun { cuts: 4, ..own.clone() }), Action::SetAside, Action::SetAside),
-            (Some(LastRun { writers: vec![6], ..own.clone() }), Action::SetAside, Action::SetAside),
-            (Some(LastRun { is_same_folder: false, ..own }), Action::SetAside, Action::Upload),
-            (Some(LastRun { cuts: 4, ..rebooted.clone() }), Action::SetAside, Action::Upload),
-            (Some(LastRun { closed_ms: Some(100), ..rebooted.clone() }), Action::SetAside, Action::Upload),
-            (Some(LastRun { closed_ms: Some(99), ..rebooted }), Action::Upload, Action::Upload),
-            (None, Action::Refuse, Action::Upload),
-        ];
-        for (last, if_different, if_extra) in table {
-            let decided = [Finding::OtherContents, Finding::Extra, Finding::Missing]
-                .map(|finding| decide(origin(&catalog, last.as_ref()), finding, 100));
-            assert_eq!(decided, [if_different, if_extra, Action::Restore], "{last:?}");
+        let runs = match words {
+            "Wrote last" => vec![own.clone(), LastRun { cuts: 6, ..own }, LastRun { closed_ms: Some(99), ..rebooted }],
+            "Wrote last, before a crash of the machine" => {
+                vec![rebooted.clone(), LastRun { closed_ms: Some(100), ..rebooted }]
+            }
+            "Is a copy of the one that wrote last, or has other mounts" => {
+                vec![LastRun { is_same_folder: false, ..own }, LastRun { cuts: 4, epoch: None, ..rebooted }]
+            }
+            "Is older: a snapshot, or another machine or a rollback has followed it" => {
+                vec![
+                    LastRun { cuts: 4, ..own.clone() },
+                    LastRun { cuts: 4, ..rebooted },
+                    LastRun { writers: vec![6], ..own },
+                ]
+            }
+            "Has never run with this URL" => return vec![origin(&catalog, false, None)],
+            "Is adopted with `--adopt`" => return vec![Origin::Adopted],
+            other => panic!("the manual has an unknown row: {other}"),
+        };
+        runs.iter().map(|last| origin(&catalog, false, Some(last)).for_change_at(100)).collect()
+    }
+
+    fn word(action: Action) -> &'static str {
+        match action {
+            Action::Upload => "Kept",
+            Action::Restore => "Restored",
+            Action::SetAside => "Set aside",
+            Action::RecordDeletion => "Deleted",
+            Action::Refuse => "Refuses the start",
+            Action::Keep | Action::RestoreAttributes => "Unchanged",
         }
+    }
+
+    #[test]
+    fn start_decides_as_the_manual_says() {
+        let table = MANUAL.lines().skip_while(|line| !line.starts_with("| The disk |")).skip(2);
+        let rows = Vec::from_iter(table.take_while(|line| line.starts_with('|')));
+        assert_eq!(rows.len(), 6);
+        for row in rows {
+            let cells = Vec::from_iter(row.trim_matches('|').split('|').map(str::trim));
+            for origin in origins(cells[0]) {
+                let findings =
+                    [Finding::Extra, Finding::Later, Finding::OtherContents, Finding::Deleted, Finding::Missing];
+                assert_eq!(findings.map(|finding| word(decide(origin, finding))), cells[2..], "{origin:?}");
+                assert_eq!(cells[1], if origin.keeps_unsent_commits() { "Kept" } else { "Set aside" }, "{origin:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn only_zeros_that_the_stored_version_lacks_show_a_torn_file() {
+        let sparse = [vec![1; 4_096], vec![0; 4_096], vec![1]].concat();
+        assert!(has_new_zeros(0, &sparse, &[1; 8_193]) && has_new_zeros(0, &sparse, &[]));
+        assert!(!has_new_zeros(0, &sparse, &sparse) && !has_new_zeros(1, &sparse, &[]));
+        assert!(has_new_zeros(4_090, &[0, 0, 0, 0, 0, 0, 1], &[]));
     }
 }

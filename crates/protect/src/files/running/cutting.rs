@@ -5,7 +5,7 @@ use super::host::OsHost;
 use super::last_mark::LastMark;
 use super::reader::OsReader;
 use super::shared::{Members, Shared};
-use super::{mappings, upkeep};
+use super::{mappings, repair, upkeep};
 use crate::error::Result;
 use crate::files::catalog::Change;
 use crate::files::cut::{Cutter, Host as _, log_interval_ms};
@@ -107,8 +107,13 @@ pub(super) fn run(
 }
 
 fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Members>) -> Cutter<OsHost> {
-    let catalog = opening.take_catalog();
-    let Opening { reconciled, config, origin, .. } = opening;
+    let mut catalog = opening.take_catalog();
+    let Opening { reconciled, config, origin, is_damaged, .. } = opening;
+    if is_damaged {
+        // The repaired catalog must not pass for a whole one before it has these files.
+        catalog.pending.extend(reconciled.unstored.iter().map(|(name, _)| name.clone()));
+        shared.is_damaged.store(true, SeqCst);
+    }
     let writer = shared.barrier.writer.get().expect("the catalog is claimed").clone();
     let (reader, cuts) = (OsReader::new(&shared, &writer), catalog.cuts);
     let host = OsHost { shared, members, writer, reader, config: config.clone(), cuts };
@@ -165,14 +170,16 @@ impl Cutting {
     }
 
     fn serve_requests(&mut self) -> Result<()> {
+        repair::serve_request(&mut self.cutter)?;
         for request in [Request::Flush, Request::Dismiss] {
             let file = request.file(&self.shared.barrier.disk.root);
             if !file.exists() {
                 continue;
             }
-            match request {
-                Request::Flush => self.cutter.add_logs(),
-                Request::Dismiss => self.cutter.add_change(Change::DismissLosses),
+            if request == Request::Dismiss {
+                self.cutter.add_change(Change::DismissLosses);
+            } else {
+                self.cutter.add_logs();
             }
             self.step(true, false)?;
             self.shared.publish();
@@ -184,7 +191,7 @@ impl Cutting {
 
     /// Makes a cut if one is due, or an upload has ended.
     fn step(&mut self, is_due: bool, is_closing: bool) -> Result<()> {
-        upkeep::repair(&mut self.cutter)?;
+        repair::run(&mut self.cutter)?;
         let finished = self.background.poll(&mut self.cutter, is_closing)?;
         if !is_due && finished.files.is_empty() {
             self.show_progress();
@@ -203,6 +210,8 @@ impl Cutting {
         }
         self.shared.barrier.has_cut.notify_all();
         drop(finished.leases);
+        repair::check(&self.cutter);
+        self.trim_journal();
         self.cutter.host.reader.lease = self.cutter.host.writer.lease();
         self.cut_at = Instant::now();
         if let Some(time_ms) = self.cutter.undo_time_ms.take() {
@@ -213,6 +222,17 @@ impl Cutting {
         self.pending_bytes = self.cutter.pending.uploads().map(|(_, bytes)| bytes).sum();
         self.show_progress();
         Ok(())
+    }
+
+    fn trim_journal(&self) {
+        if self.cutter.has_unstored_deletions() {
+            return;
+        }
+        let (folder, barrier) = (self.shared.folder.locked(), &self.shared.barrier);
+        let is_obsolete = barrier.inbox(|inbox| barrier.journal.locked().forget(|pass| inbox.covers(pass)));
+        if is_obsolete {
+            folder.remove_journal();
+        }
     }
 
     fn do_chores(&mut self) -> Result<()> {
@@ -311,6 +331,7 @@ impl Cutting {
         self.recheck_from = Name::root();
         self.look_for_changes(usize::MAX);
         self.cutter.begin_closing();
+        repair::serve_request(&mut self.cutter)?;
         if !self.cutter.pending.mapped.is_empty() {
             mappings::follow(&mut self.cutter, &crate::files::local::mappings::scan());
         }

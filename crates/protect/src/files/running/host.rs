@@ -157,6 +157,8 @@ impl Host for OsHost {
         self.cuts += 1;
         let mut folder = self.shared.folder.locked();
         folder.set_cuts(self.cuts);
+        let lines = self.shared.barrier.journal.locked().take_back(cut);
+        folder.append_to_journal(&lines);
         if !folder.exists() && cut.changes.iter().any(|change| matches!(change, Change::Put(..))) {
             // On a full disk, storing the files matters more. The next cut tries again.
             drop(folder.save(true));

@@ -7,6 +7,7 @@ mod last_mark;
 mod mappings;
 mod pause;
 mod reader;
+mod repair;
 mod shared;
 mod upkeep;
 
@@ -55,6 +56,7 @@ impl Running {
             is_closing: false.into(),
             collecting: Mutex::default(),
             lost_chunks: Mutex::default(),
+            unfinished: Mutex::default(),
             is_damaged: false.into(),
         };
         let logs = if opening.config.has_default_logs() { Vec::new() } else { opening.config.logs.clone() };
@@ -92,6 +94,15 @@ impl Running {
     /// Why the files are not all protected.
     pub fn condition(&self) -> Option<Condition> {
         self.shared.condition().or_else(|| crate::files::local::mappings::check(&self.barrier().disk, &self.logs))
+    }
+
+    pub fn show_unfinished(&self, condition: Option<Condition>) {
+        *self.shared.unfinished.locked() = condition;
+    }
+
+    /// Must precede a response that does not wait for the store.
+    pub fn sync_deletions(&self) {
+        self.shared.sync_deletions();
     }
 
     /// The paths that are stored, and those that are pending.
@@ -146,6 +157,9 @@ impl Running {
                 format!("{} has unsent files{cause}; the next start here sends them", barrier.disk.root.display());
             Err(Error::Capture(Condition::coded(Code::SyncedTimeout, text)))
         });
+        if result.is_err() && failure.is_none() {
+            self.sync_deletions();
+        }
         self.shared.publish();
         barrier.is_lifted.store(result.is_ok(), SeqCst);
         barrier.abandon();
@@ -177,6 +191,10 @@ fn report(shared: &Shared, members: &dyn Members) {
             drop(folder.rebuild_if_replaced());
         }
         drop(folder);
+        // Without a gate, nothing else would record what the program deletes during an outage.
+        if shared.barrier.activity.trouble.locked().is_some() {
+            shared.sync_deletions();
+        }
         let trouble = shared.publish().filter(|condition| condition.kind() != Code::FilesPending);
         match &trouble {
             Some(trouble) if logged != Some(trouble.kind()) => {

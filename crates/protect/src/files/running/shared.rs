@@ -4,7 +4,7 @@ use super::last_mark::LastMark;
 use super::pause::Pauses;
 use crate::error::Error;
 use crate::files::barrier::Barrier;
-use crate::files::local::folder::{Folder, Status};
+use crate::files::local::folder::{Folder, Status, needs_repair};
 use crate::files::local::mappings::Mapping;
 use crate::files::summary::Summary;
 use crate::member::Database;
@@ -40,6 +40,21 @@ pub(crate) struct Membership {
     pub is_failing: bool,
 }
 
+/// The chunks that the store no longer has.
+#[derive(Default)]
+pub(super) struct LostChunks {
+    /// Their files have yet to be found.
+    pub new: HashSet<ChunkId>,
+    /// Their files are being uploaded again.
+    pub unrepaired: HashSet<ChunkId>,
+}
+
+impl LostChunks {
+    fn is_empty(&self) -> bool {
+        self.new.is_empty() && self.unrepaired.is_empty()
+    }
+}
+
 pub(super) struct Shared {
     pub barrier: Arc<Barrier>,
     pub url: String,
@@ -59,8 +74,9 @@ pub(super) struct Shared {
     pub is_closing: AtomicBool,
     /// Held during a collection or an audit.
     pub collecting: Mutex<()>,
-    /// The chunks that an audit has missed, and whose files must be read again.
-    pub lost_chunks: Mutex<HashSet<ChunkId>>,
+    pub lost_chunks: Mutex<LostChunks>,
+    /// Why the directory as a whole is not protected.
+    pub unfinished: Mutex<Option<Condition>>,
     /// The catalog cannot be read from its stream.
     pub is_damaged: AtomicBool,
 }
@@ -69,6 +85,18 @@ impl Shared {
     pub fn is_in_place(&self) -> bool {
         use crate::tree::files::{Files as _, OsFiles};
         OsFiles::default().identity(&self.barrier.disk.root) == self.identity
+    }
+
+    /// Makes the deletions so far outlive a crash, although the store does not have them.
+    pub fn sync_deletions(&self) {
+        let folder = self.folder.locked();
+        self.barrier.inbox(|_| ());
+        // Invariant 10: the files of a lost mount look deleted.
+        if !self.is_in_place() || self.barrier.mounts.locked().find_change(&self.barrier.disk).is_some() {
+            return;
+        }
+        let lines = self.barrier.journal.locked().take_lines(|name| matches!(self.barrier.disk.stat(name), Ok(None)));
+        folder.append_to_journal(&lines);
     }
 
     /// Writes the status for other processes, and returns its condition.
@@ -97,17 +125,14 @@ impl Shared {
             return Some(Condition::of(error));
         }
         if self.is_damaged.load(std::sync::atomic::Ordering::SeqCst) || !self.lost_chunks.locked().is_empty() {
-            return Some(Condition::coded(
-                Code::Damaged,
-                "stored files are lost, and are being replaced from this directory",
-            ));
+            return Some(needs_repair());
         }
         if self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms())) >= BEHIND_MS {
             let text = format!("changed files have waited {} s or more for their upload", BEHIND_MS / 1_000);
             return Some(Condition::coded(Code::FilesBehind, text));
         }
         match &*self.summary.locked() {
-            Some(summary) => summary.condition.clone(),
+            Some(summary) => summary.condition.clone().or(self.unfinished.locked().clone()),
             None => Some(Condition::coded(Code::FilesPending, "the files that the start has found are not stored yet")),
         }
     }

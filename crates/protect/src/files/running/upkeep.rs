@@ -52,6 +52,7 @@ pub(super) fn run(shared: &Shared, writer: &Writer) {
     let mut audited_at = None::<Instant>;
     let mut history = None;
     let mut pause = TICK;
+    let mut damaged_at_ms = None;
     loop {
         std::thread::sleep(pause);
         if shared.is_closing.load(SeqCst) {
@@ -62,11 +63,14 @@ pub(super) fn run(shared: &Shared, writer: &Writer) {
             audited_at = audited.is_ok().then(Instant::now);
             audited
         } else {
-            collect_if_due(shared, writer, &mut history)
+            collect_if_due(shared, writer, &mut history, damaged_at_ms)
         };
         pause = if result.is_ok() { TICK } else { RETRY };
         match result {
-            Err(error) if is_damage(&error) => shared.is_damaged.store(true, SeqCst),
+            Err(error) if is_damage(&error) => {
+                damaged_at_ms = Some(now_ms());
+                shared.is_damaged.store(true, SeqCst);
+            }
             Err(error) if !error.is_outage() => log!("warning: old versions of files are not being deleted: {error}"),
             _ => {}
         }
@@ -76,15 +80,22 @@ pub(super) fn run(shared: &Shared, writer: &Writer) {
 pub(super) fn audit(shared: &Shared, writer: &Writer) -> Result<()> {
     let _collecting = shared.collecting.locked();
     let lost = collection::audit(writer, &HashSet::new())?;
-    shared.lost_chunks.locked().extend(lost);
+    shared.lost_chunks.locked().new.extend(lost);
     Ok(())
 }
 
-fn collect_if_due(shared: &Shared, writer: &Writer, known: &mut Option<History>) -> Result<()> {
+/// History in which a collection has met damage stays until that time has left the window.
+fn collect_if_due(
+    shared: &Shared,
+    writer: &Writer,
+    known: &mut Option<History>,
+    damaged_at_ms: Option<u64>,
+) -> Result<()> {
     let Some(window) = shared.summary.locked().as_ref().map(|summary| summary.retention_ms) else { return Ok(()) };
     let current = known.take().filter(|it| it.first_cut_ms.is_some() || it.end == writer.end());
     let history = current.map_or_else(|| History::read(writer), Ok)?;
-    if !collection::is_due(&history.manifest, writer.end(), history.first_cut_ms, window, earliest_ms(writer)) {
+    let first_cut_ms = history.first_cut_ms.map(|cut_ms| cut_ms.max(damaged_at_ms.unwrap_or(0)));
+    if !collection::is_due(&history.manifest, writer.end(), first_cut_ms, window, earliest_ms(writer)) {
         *known = Some(history);
         return Ok(());
     }
@@ -93,45 +104,13 @@ fn collect_if_due(shared: &Shared, writer: &Writer, known: &mut Option<History>)
 }
 
 /// When the retention window begins.
-fn cutoff_ms(writer: &Writer, window: Option<u64>) -> u64 {
+pub(super) fn cutoff_ms(writer: &Writer, window: Option<u64>) -> u64 {
     window.map_or(0, |window| earliest_ms(writer).saturating_sub(window))
 }
 
-fn publish(shared: &Shared, writer: &Writer, collection: Collection) -> Result<()> {
-    shared.lost_chunks.locked().extend(&collection.lost);
+pub(super) fn publish(shared: &Shared, writer: &Writer, collection: Collection) -> Result<()> {
+    shared.lost_chunks.locked().new.extend(&collection.lost);
     collection.publish(writer)
-}
-
-/// Replaces what the store has lost. It runs between cuts, so that none is confirmed on top of the damage.
-pub(super) fn repair(cutter: &mut Cutter<OsHost>) -> Result<()> {
-    let (shared, writer) = (cutter.host.shared.clone(), cutter.host.writer.clone());
-    if shared.is_damaged.load(SeqCst) || writer.store.remote.stream().backend().is_some_and(|it| it.needs_repair()) {
-        shared.is_damaged.store(true, SeqCst);
-        let _collecting = shared.collecting.locked();
-        let cutoff_ms = cutoff_ms(&writer, cutter.catalog.retention_ms);
-        writer.persist(|| match Collection::salvage(&writer, cutoff_ms, now_ms()) {
-            Err(error) if is_damage(&error) => {
-                log!("warning: earlier versions of files are lost, and the catalog begins again: {error}");
-                publish(&shared, &writer, Collection::rebuild(&writer, &cutter.catalog, now_ms())?)
-            }
-            collection => publish(&shared, &writer, collection?),
-        })?;
-        shared.is_damaged.store(false, SeqCst);
-    }
-    let lost = std::mem::take(&mut *shared.lost_chunks.locked());
-    if lost.is_empty() {
-        return Ok(());
-    }
-    let entries = cutter.catalog.entries.iter();
-    let damaged = entries.filter(|(_, entry)| entry.content.chunks().iter().any(|chunk| lost.contains(&chunk.id)));
-    let names = Vec::from_iter(damaged.map(|(name, _)| name.clone()));
-    if !names.is_empty() {
-        log!("warning: {} has lost parts of {} file(s), which are uploaded again", shared.url, names.len());
-    }
-    for name in names {
-        cutter.revisit(name);
-    }
-    Ok(())
 }
 
 /// Invariant 7: the stream of a deleted database lasts for the retention window.

@@ -1,6 +1,6 @@
 //! Takes the catalog's snapshot, and deletes the history and the chunks that are outside the retention window.
 
-use super::reader::{Replay, is_damage};
+use super::reader::{Replay, Store, is_damage};
 use super::writer::{Lease, Writer};
 use crate::error::Result;
 use crate::files::catalog::Catalog;
@@ -24,18 +24,20 @@ pub(crate) fn is_due(
     window: Option<u64>,
     now_ms: u64,
 ) -> bool {
-    let is_long =
-        end.saturating_sub(manifest.latest.offset) > REPLAY_BYTES * manifest.latest.chunks.len().max(1) as u64;
     let has_expired = first_cut_ms
         .zip(window)
         .is_some_and(|(cut_ms, window)| now_ms.saturating_sub(cut_ms) > window.saturating_add(window / WINDOW_DIVISOR));
-    is_long || has_expired
+    has_long_replay(&manifest.latest, end) || has_expired
+}
+
+fn has_long_replay(image: &Image, end: u64) -> bool {
+    end.saturating_sub(image.offset) > REPLAY_BYTES * image.chunks.len().max(1) as u64
 }
 
 /// Compares what the writer relies on, and `others`, with what is stored. Returns the chunks that are lost.
 pub(crate) fn audit(writer: &Writer, others: &HashSet<ChunkId>) -> Result<HashSet<ChunkId>> {
     let asked = Vec::from_iter(writer.stored.locked().union(others).copied());
-    let found = writer.store.find_chunks(&asked)?;
+    let found = &writer.store.find_chunks(&asked)? - &writer.corrupt.locked();
     let (present, lost): (HashSet<_>, HashSet<_>) = asked.into_iter().partition(|id| found.contains(id));
     // The caller has the files of lost chunks read again.
     writer.note_lost(&lost);
@@ -47,7 +49,7 @@ pub(crate) fn audit(writer: &Writer, others: &HashSet<ChunkId>) -> Result<HashSe
 pub(crate) struct Collection {
     manifest: Manifest,
     needed: HashSet<ChunkId>,
-    /// `None` if no cut can follow before the publication.
+    /// `None` for a repair, during which no cut runs.
     replay: Option<Replay>,
     _images: Arc<Lease>,
     /// The chunks that the store has lost.
@@ -98,32 +100,44 @@ impl Collection {
         Folded::new(writer, &writer.store.manifest()?.oldest, cutoff_ms)?.finish(writer, now_ms)
     }
 
-    /// Like [`Self::prepare`], but gives up the history before the latest image if the stream is damaged there.
+    /// Makes `catalog` readable again, and keeps the history that is still intact for the rest of its window.
     ///
     /// No cut may run meanwhile, so that a stream that is growing cannot pass for a damaged one.
-    pub fn salvage(writer: &Writer, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
-        let Manifest { oldest, latest, .. } = writer.store.manifest()?;
+    pub fn repair(writer: &Writer, catalog: &Catalog, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
         match Self::prepare(writer, cutoff_ms, now_ms) {
-            Err(error) if is_damage(&error) && oldest != latest => {
-                log!("warning: earlier versions of files are lost: {error}");
-                Folded::new(writer, &latest, cutoff_ms)?.finish(writer, now_ms)
-            }
-            result => result,
+            Err(error) if is_damage(&error) => log!("warning: some earlier versions of files are lost: {error}"),
+            result => return result,
         }
-    }
-
-    /// Begins the history again with `catalog`, because the stream cannot be read. No cut may run meanwhile.
-    pub fn rebuild(writer: &Writer, catalog: &Catalog, now_ms: u64) -> Result<Self> {
-        let lease = writer.lease();
-        let image = Image { claim: writer.current_claim(), ..store_image(writer, &lease, catalog, writer.end())? };
-        let needed = HashSet::from_iter(catalog.chunk_ids());
-        let manifest = Manifest { published_ms: now_ms, oldest: image.clone(), latest: image };
+        let Manifest { mut oldest, mut latest, .. } = writer.store.manifest()?;
+        let (lease, mut needed) = (writer.lease(), HashSet::from_iter(catalog.chunk_ids()));
+        match add_chunks_from(writer, &writer.store, &latest, &mut needed) {
+            Err(error) if is_damage(&error) => {
+                latest = Image { claim: writer.current_claim(), ..store_image(writer, &lease, catalog, writer.end())? };
+            }
+            Err(error) => return Err(error),
+            // The states after the damage need this image, so a later one can only follow once it is the oldest.
+            Ok(()) if latest.time_ms < cutoff_ms || has_long_replay(&latest, writer.end()) => {
+                return Folded::new(writer, &latest, cutoff_ms)?.finish(writer, now_ms);
+            }
+            Ok(()) => {}
+        }
+        // Without its manifest, nothing says where the retained cuts begin from.
+        if writer.store.remote.head()?.is_some_and(|head| oldest.offset < head.retained.0) {
+            oldest = latest.clone();
+        }
+        match add_chunks_from(writer, &writer.store.skipping_damage(), &oldest, &mut needed) {
+            Err(error) if !is_damage(&error) => return Err(error),
+            _ => {}
+        }
+        let manifest = Manifest { published_ms: now_ms, oldest, latest };
         Ok(Self { manifest, lost: audit(writer, &needed)?, needed, replay: None, _images: lease })
     }
 
     pub fn publish(self, writer: &Writer) -> Result<()> {
         let Self { manifest, mut needed, replay, _images, .. } = self;
         needed.extend(manifest.oldest.chunks.iter().chain(&manifest.latest.chunks));
+        // The lost part of a catalog may have named chunks that are the only copy of a file.
+        let may_sweep = replay.is_some();
         writer.publish(&manifest, writer.store.manifest_digest()?, || {
             if let Some(mut replay) = replay
                 && !active(Bug::FilesCollectLateCuts)
@@ -131,8 +145,19 @@ impl Collection {
                 add_later_cuts(writer, &mut replay, &mut needed)?;
             }
             Ok(needed)
-        })
+        })?;
+        if may_sweep {
+            writer.store.remote.request(|| writer.store.snapshots().sweep_chunks())?;
+        }
+        Ok(())
     }
+}
+
+/// Adds the chunks of an image, and of every state from there on.
+fn add_chunks_from(writer: &Writer, store: &Store, image: &Image, needed: &mut HashSet<ChunkId>) -> Result<()> {
+    let mut replay = store.replay(image)?;
+    needed.extend(replay.catalog.chunk_ids().chain(image.chunks.iter().copied()));
+    add_later_cuts(writer, &mut replay, needed)
 }
 
 fn add_later_cuts(writer: &Writer, replay: &mut Replay, needed: &mut HashSet<ChunkId>) -> Result<()> {

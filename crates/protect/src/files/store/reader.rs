@@ -7,13 +7,14 @@ use crate::files::entry::{Chunk, hash};
 use crate::files::format::{Frame, Image, Manifest};
 use bytes::{Buf as _, Bytes};
 use highwater_base::codec::DecodeError;
-use highwater_base::{Digest, Incarnation, Offset};
+use highwater_base::{Digest, Incarnation, Lock as _, Offset};
 use highwater_client::code::{Code, Coded as _};
 use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{From as ReadFrom, Read};
 use highwater_sqlite::capture::{CatalogStream, Condition, Options};
 use std::collections::HashSet;
 use std::fmt::Display;
+use std::sync::{Arc, Mutex};
 
 const READ_BYTES: u64 = 4 << 20;
 /// A collection can delete the image that a reader has just chosen.
@@ -24,6 +25,19 @@ const LOADS_MAX: usize = 3;
 pub(crate) struct Store {
     pub remote: CatalogStream,
     pub incarnation: Incarnation,
+    /// Reads go on after damage in the catalog, and so may give a state that never existed.
+    pub skips_damage: bool,
+    /// All clones share it.
+    pub damage: Arc<Mutex<Damage>>,
+}
+
+/// What reads have found missing or corrupt.
+#[derive(Debug, Default)]
+pub(crate) struct Damage {
+    pub chunks: HashSet<ChunkId>,
+    pub is_in_catalog: bool,
+    /// The time of the last cut before the first part that was skipped.
+    pub intact_until_ms: Option<u64>,
 }
 
 pub(crate) fn is_damage(error: &Error) -> bool {
@@ -45,17 +59,37 @@ impl Past {
 }
 
 impl Store {
+    pub fn new(remote: CatalogStream, incarnation: Incarnation) -> Self {
+        Self { remote, incarnation, skips_damage: false, damage: Arc::default() }
+    }
+
+    pub fn skipping_damage(&self) -> Self {
+        Self { skips_damage: true, ..self.clone() }
+    }
+
+    /// Returns `error`, unless it is damage that this reader skips. `time_ms` is that of the last cut before it.
+    fn skip(&self, error: Error, time_ms: u64) -> Result<()> {
+        if !self.skips_damage || !is_damage(&error) {
+            return Err(error);
+        }
+        let mut damage = self.damage.locked();
+        damage.is_in_catalog = true;
+        damage.intact_until_ms.get_or_insert(time_ms);
+        Ok(())
+    }
+
     pub fn open(url: &str, options: &Options) -> Result<Option<Self>> {
         Self::find(CatalogStream::new(url, options)?)
     }
 
     pub fn find(remote: CatalogStream) -> Result<Option<Self>> {
-        Ok(remote.head()?.map(|head| Self { remote, incarnation: head.incarnation }))
+        Ok(remote.head()?.map(|head| Self::new(remote, head.incarnation)))
     }
 
     pub fn create(url: &str, options: &Options) -> Result<Self> {
         let remote = CatalogStream::new(url, options)?;
-        Ok(Self { incarnation: remote.create()?.incarnation, remote })
+        let incarnation = remote.create()?.incarnation;
+        Ok(Self::new(remote, incarnation))
     }
 
     pub fn delete(&self) -> Result<()> {
@@ -90,7 +124,10 @@ impl Store {
         match self.remote.request(|| self.snapshots().chunk(id)) {
             Ok(Some(bytes)) if hash(&bytes) == id => Ok(bytes),
             Err(error) if error.kind() != Code::NotFound => Err(error.into()),
-            _ => Err(self.damaged(format!("chunk {:032x} is missing or corrupt", u128::from_be_bytes(id)))),
+            _ => {
+                self.damage.locked().chunks.insert(id);
+                Err(self.damaged(format!("chunk {:032x} is missing or corrupt", u128::from_be_bytes(id))))
+            }
         }
     }
 
@@ -116,7 +153,8 @@ impl Store {
         let bytes = match self.remote.request(|| self.snapshots().manifest()) {
             Ok(Some((_, bytes))) => bytes,
             Err(error) if error.kind() != Code::NotFound => return Err(error.into()),
-            _ => return Ok(Manifest::default()),
+            Err(_) => return Ok(Manifest::default()),
+            Ok(None) => return self.copy_of_manifest(),
         };
         match Frame::decode(&bytes).map_err(|error| self.undecodable(error))? {
             Some((Frame::Manifest(manifest), _)) => Ok(manifest),
@@ -124,11 +162,31 @@ impl Store {
         }
     }
 
+    /// The last one in the stream, which stands in for a damaged one.
+    fn copy_of_manifest(&self) -> Result<Manifest> {
+        self.damage.locked().is_in_catalog = true;
+        let mut frames = Self::new(self.remote.clone(), self.incarnation).skipping_damage().cuts_from(0);
+        let mut last = Manifest::default();
+        while let Some(frame) = frames.next_frame()? {
+            if let Frame::Manifest(manifest) = frame {
+                last = manifest;
+            }
+        }
+        Ok(last)
+    }
+
     pub fn replay(&self, image: &Image) -> Result<Replay> {
         let Image { offset, claim, cuts, time_ms, .. } = *image;
         let mut catalog = Catalog { claim, cuts, time_ms, ..Catalog::default() };
         for id in &image.chunks {
-            let frame = Frame::decode(&self.chunk(*id)?).map_err(|error| self.undecodable(error))?;
+            let bytes = match self.chunk(*id) {
+                Ok(bytes) => bytes,
+                Err(error) => {
+                    self.skip(error, 0)?;
+                    continue;
+                }
+            };
+            let frame = Frame::decode(&bytes).map_err(|error| self.undecodable(error))?;
             let Some((Frame::Part { cut, .. }, _)) = frame else { return Err(self.damaged("its image is incomplete")) };
             for change in cut.changes {
                 catalog.change(change);
@@ -140,7 +198,16 @@ impl Store {
     /// For a caller that needs no catalog.
     pub fn cuts_from(&self, offset: u64) -> Replay {
         let (store, catalog) = (self.clone(), Catalog::default());
-        Replay { store, catalog, offset, decoded: offset, unread: Bytes::new(), is_at_end: false, parts: Vec::new() }
+        Replay {
+            store,
+            catalog,
+            offset,
+            decoded: offset,
+            unread: Bytes::new(),
+            is_at_end: false,
+            gap_end: None,
+            parts: Vec::new(),
+        }
     }
 
     /// The catalog as it is now.
@@ -154,6 +221,17 @@ impl Store {
             Err(error) if is_damage(&error) && manifest.oldest != manifest.latest => from(&manifest.oldest),
             result => result,
         })
+    }
+
+    /// What is left of a catalog that [`Self::load`] finds damaged.
+    pub fn salvage(&self) -> Result<Replay> {
+        let Manifest { oldest, latest, .. } = self.manifest()?;
+        let mut replay = match self.replay(&latest) {
+            Err(error) if is_damage(&error) => self.skipping_damage().replay(&oldest)?,
+            replay => Replay { store: self.skipping_damage(), ..replay? },
+        };
+        replay.catch_up()?;
+        Ok(replay)
     }
 
     /// `None` if the directory's files were not protected yet.
@@ -171,7 +249,14 @@ impl Store {
             }
             let mut replay = self.replay(if latest.time_ms <= time_ms { latest } else { oldest })?;
             let mut equal_until_ms = time_ms;
-            while let Some(cut) = replay.next_cut()? {
+            loop {
+                let cut = match replay.next_cut() {
+                    Ok(Some(cut)) => cut,
+                    Ok(None) => break,
+                    // The state at a cut's own time needs nothing that follows.
+                    Err(error) if is_damage(&error) && replay.catalog.time_ms == time_ms => break,
+                    Err(error) => return Err(error),
+                };
                 if cut.time_ms > time_ms {
                     equal_until_ms = cut.since_ms.min(time_ms);
                     break;
@@ -208,6 +293,8 @@ pub(crate) struct Replay {
     pub decoded: u64,
     unread: Bytes,
     is_at_end: bool,
+    /// Damage follows the unread bytes, up to this offset.
+    gap_end: Option<u64>,
     /// The parts of an unfinished cut.
     parts: Vec<Cut>,
 }
@@ -218,7 +305,12 @@ impl Replay {
         while let Some(frame) = self.next_frame()? {
             match frame {
                 Frame::Claim(claim) => self.catalog.claim = claim,
-                Frame::Part { number, is_last, mut cut } if number == 0 || number as usize == self.parts.len() => {
+                Frame::Part { number, is_last, mut cut } => {
+                    if number != 0 && number as usize != self.parts.len() {
+                        self.skip(
+                            self.store.damaged(format!("the frame before offset {} is out of place", self.decoded)),
+                        )?;
+                    }
                     self.parts.truncate(number as usize);
                     if is_last {
                         cut.changes.splice(..0, self.parts.drain(..).flat_map(|part| part.changes));
@@ -226,11 +318,7 @@ impl Replay {
                     }
                     self.parts.push(cut);
                 }
-                _ => {
-                    return Err(self
-                        .store
-                        .damaged(format!("the frame before offset {} is out of place", self.decoded)));
-                }
+                Frame::Manifest(_) => {}
             }
             if self.parts.is_empty() {
                 self.offset = self.decoded;
@@ -257,26 +345,64 @@ impl Replay {
         Ok(())
     }
 
+    fn skip(&self, error: Error) -> Result<()> {
+        self.store.skip(error, self.catalog.time_ms)
+    }
+
+    fn advance(&mut self, bytes: usize) {
+        self.unread.advance(bytes);
+        self.decoded += bytes as u64;
+    }
+
     fn next_frame(&mut self) -> Result<Option<Frame>> {
-        let store = &self.store;
         loop {
-            if let Some((frame, length)) = Frame::decode(&self.unread).map_err(|error| store.undecodable(error))? {
-                self.unread.advance(length);
-                self.decoded += length as u64;
-                return Ok(Some(frame));
+            match Frame::decode(&self.unread) {
+                Ok(Some((frame, length))) => {
+                    self.advance(length);
+                    return Ok(Some(frame));
+                }
+                Ok(None) => {}
+                // A server's damage can end inside a frame. The next one is known by its magic and its checksum.
+                Err(error) => {
+                    self.skip(self.store.undecodable(error))?;
+                    self.advance(1);
+                    continue;
+                }
             }
-            if self.is_at_end {
-                self.is_at_end = false;
+            if let Some(end) = self.gap_end.take() {
+                self.skip(self.store.damaged(format!("its catalog is lost at offset {}", self.decoded)))?;
+                self.unread.clear();
+                self.decoded = end;
+            }
+            if std::mem::take(&mut self.is_at_end) {
                 // Appends are atomic.
-                return if self.unread.is_empty() { Ok(None) } else { Err(store.damaged("it ends inside a frame")) };
+                if !self.unread.is_empty() {
+                    self.skip(self.store.damaged("it ends inside a frame"))?;
+                    self.advance(self.unread.len());
+                }
+                return Ok(None);
             }
-            let at = self.decoded + self.unread.len() as u64;
-            let (from, incarnation) = (ReadFrom::At(Offset(at)), Some(store.incarnation));
-            let read = Read { from, bytes_max: Some(READ_BYTES), leader: true, incarnation, wait_ms: None };
-            let response = store.remote.request(|| store.remote.stream().read(&read).1)?;
-            let response = response.ok_or_else(|| store.damaged(format!("its catalog is lost at offset {at}")))?;
-            self.is_at_end = response.up_to_date;
-            self.unread = [&self.unread[..], &response.body].concat().into();
+            self.read_more()?;
         }
+    }
+
+    fn read_more(&mut self) -> Result<()> {
+        let (store, at) = (&self.store, self.decoded + self.unread.len() as u64);
+        let (from, incarnation) = (ReadFrom::At(Offset(at)), Some(store.incarnation));
+        let read = Read { from, bytes_max: Some(READ_BYTES), leader: true, incarnation, wait_ms: None };
+        let bytes = match store.remote.request(|| store.remote.stream().read(&read).1) {
+            Ok(Some(response)) => {
+                self.is_at_end = response.up_to_date;
+                response.body
+            }
+            Err(error) if error.kind() != Code::Retained || !store.skips_damage => return Err(error.into()),
+            _ => {
+                let gap = store.remote.find_gap(at, READ_BYTES)?;
+                self.gap_end = Some(gap.end);
+                gap.before.into()
+            }
+        };
+        self.unread = [&self.unread[..], &bytes].concat().into();
+        Ok(())
     }
 }

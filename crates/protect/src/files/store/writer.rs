@@ -63,6 +63,8 @@ pub(crate) struct Writer {
     pub stored: Mutex<HashSet<ChunkId>>,
     /// The IDs of the compressed and the lost chunks, by the hash of their contents.
     ids: Mutex<HashMap<Hash, ChunkId>>,
+    /// These are listed, but cannot be read. The next publication drops them, so that no later run relies on them.
+    pub corrupt: Mutex<HashSet<ChunkId>>,
     leases: Mutex<Vec<Weak<Lease>>>,
     /// Without it, a request fails after the options' timeout.
     activity: Option<Arc<Activity>>,
@@ -76,6 +78,7 @@ pub(crate) fn is_final(error: &Error) -> bool {
 impl Writer {
     /// Fences every other writer. With `after`, it fails unless the stream still ends there, under `last`.
     pub fn claim(store: Store, id: WriterId, last: Claim, after: Option<u64>) -> Result<Self> {
+        let store = Store { skips_damage: false, ..store };
         let mut epoch = last.epoch + 1;
         for _ in 0..CLAIMS_MAX {
             match append(&store, epoch, None, &Frame::Claim(Claim { epoch, writer: id }).encode())? {
@@ -89,6 +92,7 @@ impl Writer {
                         is_in_doubt: AtomicBool::new(false),
                         stored: Mutex::default(),
                         ids: Mutex::default(),
+                        corrupt: Mutex::default(),
                         leases: Mutex::default(),
                         activity: None,
                     });
@@ -162,8 +166,12 @@ impl Writer {
     }
 
     pub fn append(&self, cuts: &[Cut]) -> Result<()> {
+        self.append_frames(cuts.iter().flat_map(encode_cut))
+    }
+
+    fn append_frames(&self, frames: impl Iterator<Item = Vec<u8>>) -> Result<()> {
         let mut position = self.position.locked();
-        let mut frames = cuts.iter().flat_map(encode_cut).peekable();
+        let mut frames = frames.peekable();
         while let Some(mut body) = frames.next() {
             while let Some(frame) = frames.next_if(|frame| body.len() + frame.len() <= PART_BYTES) {
                 body.extend(frame);
@@ -239,6 +247,7 @@ impl Writer {
         let _no_publication = self.publication.read().unwrap_or_else(PoisonError::into_inner);
         self.resolve_doubt()?;
         self.as_owner(|snapshots| snapshots.put_chunk(id, bytes))?;
+        self.corrupt.locked().remove(&id);
         self.stored.locked().insert(id);
         Ok(())
     }
@@ -256,7 +265,7 @@ impl Writer {
     }
 
     fn as_owner<T>(&self, request: impl Fn(Snapshots<'_>) -> Answer<T>) -> Result<T> {
-        let Store { remote, incarnation } = &self.store;
+        let Store { remote, incarnation, .. } = &self.store;
         let attempt =
             || request(Snapshots::new(&remote.stream().with_owner_epoch(self.epoch.load(SeqCst)), *incarnation));
         remote.request(attempt)?.ok_or_else(|| self.store.damaged("a write has met lost objects"))
@@ -290,10 +299,12 @@ impl Writer {
         self.is_in_doubt.store(true, SeqCst);
         self.as_owner(|snapshots| snapshots.publish_manifest(offset, replaces, &chunks, &bytes))?;
         self.is_in_doubt.store(false, SeqCst);
+        self.corrupt.locked().clear();
         drop(publication);
 
+        // Without this copy, the loss of one object would cost every file that is older than the window.
+        self.append_frames(std::iter::once(bytes))?;
         self.as_owner(|snapshots| snapshots.retain(Offset(manifest.oldest.offset)))?;
-        self.store.remote.request(|| self.store.snapshots().sweep_chunks())?;
         Ok(())
     }
 }

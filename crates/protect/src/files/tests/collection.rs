@@ -32,7 +32,7 @@ fn open(bucket: &Arc<MemoryStore>) -> Result<Store> {
     });
     let backend = Standalone::new(bucket.clone(), "app", bucket.draw()).backend();
     let remote = UNUSED.over(UNUSED.stream().clone().with_backend(backend, Transport::bucket(Duration::ZERO)));
-    Ok(Store { incarnation: remote.create()?.incarnation, remote })
+    Ok(Store::new(remote.clone(), remote.create()?.incarnation))
 }
 
 struct Process {
@@ -137,7 +137,7 @@ fn chunks_outlive_the_loss_of_their_snapshot() {
     assert_eq!(open(&bucket).unwrap().chunk(chunk.id).unwrap(), "kept");
 
     let writer = Writer::claim(open(&bucket).unwrap(), 2, catalog.claim, None).unwrap();
-    Collection::rebuild(&writer, &catalog, 3).unwrap().publish(&writer).unwrap();
+    Collection::repair(&writer, &catalog, 0, 3).unwrap().publish(&writer).unwrap();
     let reader = open(&bucket).unwrap();
     assert_eq!(reader.load().unwrap().catalog.entries, catalog.entries);
     assert_eq!(reader.chunk(chunk.id).unwrap(), "kept");

@@ -3,6 +3,7 @@
 
 mod host;
 mod oracle;
+mod start;
 
 use super::program::{self, LARGE_BYTES, NAMED_LOG, Promise, SMALL_BYTES, Step, TEXT_LOG, WORKERS, name};
 use crate::files::catalog::{Catalog, Change};
@@ -13,6 +14,7 @@ use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
 use host::Pin;
 use oracle::History;
+use start::Starts;
 use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
@@ -40,6 +42,7 @@ pub(super) enum Violation {
     NeverExisted,
     FalseVerdict,
     LeftStopped,
+    MixedStart,
 }
 
 #[derive(Default)]
@@ -97,6 +100,7 @@ struct World {
     stored: Catalog,
     chunks: BTreeMap<Hash, Vec<u8>>,
     history: History,
+    starts: Starts,
     is_protected: bool,
     setting: Setting,
     is_suspended: bool,
@@ -129,6 +133,7 @@ impl World {
             stored: Catalog::default(),
             chunks: BTreeMap::new(),
             history: History::default(),
+            starts: Starts::new(seed),
             is_protected: true,
             setting: Setting::draw(SplitMix::new(!seed)),
             is_suspended: false,
@@ -224,6 +229,7 @@ impl World {
         }
         for path in std::mem::take(&mut self.touched) {
             self.remember(&path);
+            self.starts.journal.note_event(path.clone(), self.inbox.next_pass());
             self.notify(&path, Touch::Changed);
         }
     }

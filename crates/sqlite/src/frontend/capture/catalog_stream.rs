@@ -3,6 +3,7 @@
 //! It has a database's content type, so that servers fence it, and earlier releases refuse its directory.
 
 use super::context::{CaptureError, Options};
+use super::gaps::Gap;
 use crate::formats::batch::{CONTENT_TYPE, FILES_MAGIC};
 use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::{ConnectOptions, StreamError};
@@ -92,6 +93,14 @@ impl CatalogStream {
             }
         };
         Ok(start.map(|start| start.starts_with(&Self::MAGIC)))
+    }
+
+    /// Examines a read that has met damage.
+    /// # Errors
+    /// The stream is gone, or cannot be reached.
+    pub fn find_gap(&self, at: u64, bytes_max: u64) -> Result<Gap, CaptureError> {
+        let head = self.head()?.ok_or_else(|| StreamError::NotFound { url: self.remote.url() })?;
+        Ok(Gap::find(&self.remote(), &head, at, bytes_max)?)
     }
 
     /// Repeats a request while its failure is temporary. `None` if the stored bytes are damaged.

@@ -21,6 +21,14 @@ pub struct Condition {
 }
 
 impl Condition {
+    /// For a stream that a command has found damaged.
+    pub(super) fn of_found_damage() -> Self {
+        Self::coded(
+            Code::Damaged,
+            "its stream cannot be restored until it is repaired from this disk. Keep the local files",
+        )
+    }
+
     /// `text` follows the code in the message.
     #[must_use]
     pub fn coded(code: Code, text: impl Display) -> Self {

@@ -1,9 +1,10 @@
 //! A small stream of JSON lines beside a database, of which the last one counts (`docs/formats/capture.md`).
 
 use super::context::{Options, Result};
+use super::gaps::Gap;
 use crate::remote::replicator::connect::{RemoteStream, StreamInfo};
 use highwater_base::Offset;
-use highwater_client::Append;
+use highwater_client::{Append, Cause, Head, Outcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::io;
@@ -13,6 +14,8 @@ use std::time::{Duration, Instant};
 const TAIL_BYTES: [u64; 4] = [128, 2 << 10, 64 << 10, 1 << 20];
 /// A cluster may have an intact replica for a second attempt.
 const CORRUPT_REPORTS: u32 = 2;
+/// After this many conflicts, an update is appended without a condition.
+const UPDATES_MAX: usize = 8;
 
 pub(crate) struct LineStream {
     remote: RemoteStream,
@@ -37,16 +40,24 @@ impl LineStream {
     }
 
     pub fn last<T: DeserializeOwned>(&self) -> Result<Option<T>> {
-        let Some(StreamInfo { head, .. }) = self.find()? else { return Ok(None) };
+        self.find()?.map_or(Ok(None), |found| self.last_before(&found.head))
+    }
+
+    fn last_before<T: DeserializeOwned>(&self, head: &Head) -> Result<Option<T>> {
         for tail_bytes in TAIL_BYTES {
             let from = Offset(head.next.0.saturating_sub(tail_bytes)).max(head.retained);
             let mut tail = Vec::new();
-            let mut at = from;
+            let (mut at, mut has_gap) = (from, false);
             while at < head.next {
                 let read =
                     self.remote.read_unless_corrupt(at, head.next.since(at), head.incarnation, CORRUPT_REPORTS)?;
                 // Damage here must not keep an intact database from starting. The next line replaces what was lost.
-                let Some(read) = read else { return Ok(None) };
+                let Some(read) = read else {
+                    at = Offset(Gap::find(&self.remote, head, at.0, head.next.since(at))?.end);
+                    tail.clear();
+                    has_gap = true;
+                    continue;
+                };
                 if read.body.is_empty() {
                     break;
                 }
@@ -55,7 +66,7 @@ impl LineStream {
             }
             // The end of a line that was cut is not valid JSON.
             let last = tail.rsplit(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok());
-            if last.is_some() || from == head.retained {
+            if last.is_some() || has_gap || from == head.retained {
                 return Ok(last);
             }
         }
@@ -69,6 +80,49 @@ impl LineStream {
         let append = Append { body: line.as_bytes(), content_type, incarnation: None, key: None, close: false };
         remote.request(|| remote.stream.append(&append).1)?;
         Ok(())
+    }
+
+    /// Changes the last line, and undoes no update that another process makes meanwhile. `edit` may run several times.
+    pub fn update<T>(&self, mut edit: impl FnMut(&mut T)) -> Result<T>
+    where
+        T: Serialize + DeserializeOwned + Default + Clone + PartialEq,
+    {
+        let mut value = T::default();
+        for _ in 0..UPDATES_MAX {
+            let head = self.find()?.map(|found| found.head);
+            let before: T = head.as_ref().map_or(Ok(None), |head| self.last_before(head))?.unwrap_or_default();
+            value = before.clone();
+            edit(&mut value);
+            if value == before {
+                return Ok(value);
+            }
+            let Some(head) = head else { break };
+            let is_appended = self.append_after(&head, &value)?;
+            if is_appended {
+                return Ok(value);
+            }
+        }
+        self.append(&value).map(|()| value)
+    }
+
+    /// Returns `false` if another line has come first.
+    fn append_after(&self, head: &Head, value: &impl Serialize) -> Result<bool> {
+        let Self { remote, content_type } = self;
+        let line = serde_json::to_string(value).map_err(io::Error::from)? + "\n";
+        let (body, incarnation) = (line.as_bytes(), Some(head.incarnation));
+        let append = Append { body, content_type, incarnation, key: None, close: false };
+        Ok(remote.request(|| {
+            let (_, answer) = if remote.transport().has_server {
+                remote.stream.append_in_order(&append, Some(&format!("{:020}", head.next.0)))
+            } else {
+                remote.stream.append_at(&append, head.next)
+            };
+            let mut answer = answer.map(|_| true);
+            if answer.cause() == Some(Cause::Conflict) {
+                answer.outcome = Outcome::Done(false);
+            }
+            answer
+        })?)
     }
 
     pub fn delete(&self) -> Result<()> {

@@ -7,6 +7,7 @@ use super::mirror::state::State;
 use super::run::open_gate;
 use crate::local::engine::StopCode;
 use crate::local::engine::status_page::{CaptureStatus, Status};
+use crate::remote::snapshot::is_marked_damaged;
 use highwater_client::code::Code;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -29,6 +30,9 @@ impl CaptureStatus {
         if state.condition.is_none() && !running && !state.is_source_unchanged(&context) {
             let text = "capture is not running, and the file may have newer commits; `highwater db push` sends them";
             state.condition = Some(Condition::coded(Code::NotCaptured, text).message);
+        }
+        if is_marked_damaged(&*context.disk, &context.mirror) {
+            state.condition.get_or_insert(Condition::of_found_damage().message);
         }
         Ok(Self {
             running,

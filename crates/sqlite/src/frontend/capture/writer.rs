@@ -1,4 +1,4 @@
-//! What a URL records of its writer: the host, the deployment, unfinished transfers and renamed databases
+//! What a URL records of its writer: the host, the deployment, a directory's members, and unfinished operations
 //! (`docs/formats/capture.md`).
 
 use super::context::{CaptureError, Options};
@@ -34,6 +34,46 @@ pub struct WriterRecord {
     /// A new machine asks the run with these pending files to stop (`docs/formats/capture.md`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub handover: Option<(u64, u64)>,
+    /// The paths of a directory's databases that have been replicated. An empty one stands for its other files.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub members: BTreeSet<String>,
+    /// The last rollback of the whole directory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rollback: Option<RollbackRecord>,
+    /// A move from this URL has not finished, so the copies here may lack later commits.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub moving_from: Option<String>,
+    /// The damage that a command has found, until the writer takes it over.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub damage: Option<Findings>,
+}
+
+/// A rollback of a directory that has fenced its program.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct RollbackRecord {
+    /// Identifies the process that carries it out.
+    pub id: u64,
+    /// The time to which it goes back, in Unix milliseconds.
+    pub at_ms: u64,
+    /// A rollback to this time undoes it.
+    pub undo_ms: Option<u64>,
+    /// Until it has finished, the last commit of each database before it.
+    pub commits: BTreeMap<String, u64>,
+    /// Every database and file has gone back.
+    pub finished: bool,
+}
+
+/// The stored parts of a directory that are missing or corrupt.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Findings {
+    /// The paths of databases.
+    pub databases: BTreeSet<String>,
+    /// The chunks of the other files, in hexadecimal. Empty if only their catalog is damaged.
+    pub chunks: Option<BTreeSet<String>>,
 }
 
 /// The stream that holds a [`WriterRecord`].
@@ -65,6 +105,13 @@ impl WriterStream {
         self.0.append(record)
     }
 
+    /// Changes the record, and returns it. If another process changes it meanwhile, `edit` runs again.
+    /// # Errors
+    /// The record could not be read, or may not have been stored.
+    pub fn update(&self, edit: impl FnMut(&mut WriterRecord)) -> Result<WriterRecord, CaptureError> {
+        self.0.update(edit)
+    }
+
     /// Deletes the record, if there is one.
     /// # Errors
     /// The record may not have been deleted.
@@ -90,6 +137,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-deleted.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(Vec::from_iter(record.deleted.keys()), ["import.db"]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_members_and_operations_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-members.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(Vec::from_iter(&record.members), ["", "app.db"]);
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

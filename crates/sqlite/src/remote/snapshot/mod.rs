@@ -18,7 +18,7 @@ pub use live::LiveImage;
 #[doc(hidden)]
 pub use policy::PolicyInput;
 pub use policy::State;
-pub(crate) use scheduler::Scheduler;
 #[doc(hidden)]
 pub use scheduler::owner_epoch;
-pub use scheduler::snapshot;
+pub(crate) use scheduler::{Scheduler, is_marked_damaged};
+pub use scheduler::{request_repair, snapshot};

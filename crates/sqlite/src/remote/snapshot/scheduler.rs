@@ -4,7 +4,7 @@ use super::build::{Attempt, Trigger};
 use super::policy::{PolicyInput, State};
 use crate::formats::batch::HEADER_BYTES;
 use crate::local::bind::BindError;
-use crate::local::engine::{Engine, wall};
+use crate::local::engine::{Engine, Layout, wall};
 use crate::local::settings;
 use crate::local::shared::Lock;
 use crate::remote::replicator::connect::RemoteStream;
@@ -201,6 +201,8 @@ fn attempt(
     let disk = &engine.disk;
     let layout = engine.layout();
     let started = Instant::now();
+    // Before the state, so that only an attempt that checks every chunk removes the mark.
+    let was_marked = is_marked_damaged(&**disk, layout);
     let mut state = state(engine);
     let meta = engine.meta().clone();
     let result = client.or_remembered(&**disk, layout).and_then(|client| {
@@ -225,6 +227,10 @@ fn attempt(
     };
     state.finish(result.as_ref().err().map(ToString::to_string), wall().0, started.elapsed().as_millis() as u64);
     if engine.is_at_original_path() {
+        if was_marked && result.is_ok() {
+            // After a failure, the repair is repeated.
+            drop(disk.remove(&layout.damage_mark()));
+        }
         // The state is only a cache of what the stream says.
         drop(settings::replace(&**disk, &layout.snapshot_state(), &serde_json::json!(state).to_string()));
         engine.status_changed();
@@ -240,7 +246,18 @@ fn is_last_writer(engine: &Engine, stream_end: Offset) -> bool {
 
 fn needs_repair(engine: &Engine) -> bool {
     let url = engine.meta().binding.url.clone();
-    engine.remote.needs_repair(&url)
+    engine.remote.needs_repair(&url) || is_marked_damaged(engine.disk(), engine.layout())
+}
+
+pub(crate) fn is_marked_damaged(disk: &dyn Disk, layout: &Layout) -> bool {
+    disk.exists(&layout.damage_mark()).unwrap_or(false)
+}
+
+/// Has the writer of the bound database at `path` repair its stream, now or at its next start.
+/// # Errors
+/// Its folder cannot be written.
+pub fn request_repair(disk: &dyn Disk, path: &Path) -> std::io::Result<()> {
+    settings::replace(disk, &Layout::of(path).damage_mark(), "")
 }
 
 fn state(engine: &Engine) -> State {

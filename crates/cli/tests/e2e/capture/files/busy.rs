@@ -54,7 +54,7 @@ fn await_verdict(place: &Place, words: &str) {
     wait_for(words, || place.run("db status data --check").stderr.contains(words).then_some(()));
 }
 
-fn await_protection(place: &Place) {
+pub(super) fn await_protection(place: &Place) {
     wait_for("protection", || (place.run("db status data --check").status == 0).then_some(()));
 }
 

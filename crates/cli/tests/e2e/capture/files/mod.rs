@@ -3,6 +3,9 @@
 mod busy;
 mod commands;
 mod costs;
+mod damage;
+mod disks;
+mod interruptions;
 mod logs;
 mod pending;
 mod running;

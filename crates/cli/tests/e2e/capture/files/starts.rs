@@ -7,7 +7,7 @@ use crate::capture::site::{CREATE, ROWS};
 use crate::fixture::wait_for;
 use std::fs;
 
-fn lost(place: &Place, root: &str, name: &str) -> Vec<String> {
+pub(super) fn lost(place: &Place, root: &str, name: &str) -> Vec<String> {
     let starts = place.path(root).join(".highwater/lost").read_dir().into_iter().flatten().flatten();
     starts.filter_map(|start| fs::read_to_string(start.path().join(name)).ok()).collect()
 }

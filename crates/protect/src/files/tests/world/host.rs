@@ -180,6 +180,7 @@ impl Host for World {
         self.stored.apply(cut);
         self.check_crash_point();
         self.check_existence();
+        self.check_start();
         Ok(())
     }
 

@@ -25,7 +25,7 @@ use crate::local::shared::Word;
 use crate::remote::handover::watch::OwnerWatch;
 use crate::remote::replicator::nodes::remember;
 use crate::remote::replicator::{ConnectOptions, Replication};
-use crate::remote::snapshot::Scheduler;
+use crate::remote::snapshot::{Scheduler, is_marked_damaged};
 use crate::sys::guard::lock;
 use highwater_client::Options as ClientOptions;
 use highwater_client::code::{Code, Coded as _};
@@ -212,6 +212,9 @@ impl Mirror {
         }
         if let Some(message) = self.engine.disk_error() {
             return Some(Condition::verbatim(Code::DiskFull, message));
+        }
+        if is_marked_damaged(&*self.context.disk, &self.context.mirror) {
+            return Some(Condition::of_found_damage());
         }
         let trouble = self.replication.trouble();
         (!trouble.is_empty()).then(|| Condition::verbatim(self.replication.trouble_code(), trouble))

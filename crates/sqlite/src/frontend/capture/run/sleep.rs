@@ -10,6 +10,7 @@ use super::thread::Thread;
 use super::worker::{Exit, Worker};
 use crate::frontend::capture::context::Result;
 use crate::local::engine::shared_file;
+use crate::remote::snapshot::is_marked_damaged;
 use crate::sys::guard::lock;
 use highwater_parallel::spawn_with;
 use std::path::PathBuf;
@@ -142,6 +143,7 @@ impl Capture {
             && mirror.replication.trouble().is_empty()
             && mirror.owner.lasting_failure().is_none()
             && !self.context.flush_request().exists()
+            && !is_marked_damaged(&*self.context.disk, &self.context.mirror)
             && !shared_file::is_requested(&self.context.mirror)
     }
 }

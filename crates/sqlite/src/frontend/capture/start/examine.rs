@@ -199,7 +199,9 @@ impl Examination {
         let has_moved = state.base_checksum.is_some_and(|base| base != meta.checkpoint.checksum);
         // Such a mirror does not show how far this file had got.
         let is_other_mirror = state.is_mirror_new() || (is_other_folder && facts.origin == Origin::Followed);
-        facts.writer = if meta.stop.is_some() {
+        // Its rows may name files that the start sets aside. A file that is open cannot be replaced.
+        let is_outdated = context.setup.as_ref().is_some_and(|setup| setup.is_outdated) && !facts.is_open;
+        facts.writer = if meta.stop.is_some() || is_outdated {
             Writer::Another
         } else if !has_moved || past.has_last {
             Writer::ThisFile

@@ -31,7 +31,10 @@ const MARKER: &[u8; 32] = b"Highwater is restoring this file";
 impl Reason {
     fn code_and_text(self) -> (Code, &'static str) {
         match self {
-            Self::Fenced => (Code::Fenced, "another machine took over before its last commits were replicated"),
+            Self::Fenced => (
+                Code::Fenced,
+                "another machine took over, or a rollback was run, before its last commits were replicated",
+            ),
             Self::Replaced => (Code::FileReplaced, "it is not the file that was captured"),
             Self::Stale => (Code::StaleFile, "it is older than its stream"),
             Self::Broken => {

@@ -1,82 +1,60 @@
 //! The files' part of a start. It looks before any claim, and changes the directory only after all of them.
 
-use super::barrier::Barrier;
-use super::catalog::{Catalog, Change};
-use super::cut::Inbox;
-use super::entry::Kind;
-use super::handover::Handover;
-use super::local::disk::{Disk, Scan, stat_of};
-use super::local::folder::{Folder, Record};
-use super::local::index::Index;
-use super::local::plan::{self, Origin};
-use super::losses;
-use super::name::Name;
-use super::reconcile::{Plan, Reconciled};
-use super::store::collection::Collection;
-use super::store::reader::{Replay, Store, is_damage};
-use super::store::writer::Writer;
-use super::survey::Survey;
-use super::system::{now_ms, random, show_time};
+mod late;
+mod notices;
+mod remembered;
+
+pub(crate) use remembered::Remembered;
+
 use crate::config::{Config, FilesConfig};
 use crate::error::{Error, Result};
+use crate::files::barrier::Barrier;
+use crate::files::catalog::{Catalog, Change};
+use crate::files::cut::Inbox;
+use crate::files::damage;
+use crate::files::entry::Kind;
+use crate::files::handover::Handover;
+use crate::files::local::disk::{Disk, Scan};
+use crate::files::local::folder::{Folder, Record};
+use crate::files::local::index::Index;
+use crate::files::local::plan::{self, Action, Finding, Origin, decide};
+use crate::files::losses;
+use crate::files::name::Name;
+use crate::files::reconcile::{Plan, Reconciled};
+use crate::files::store::reader::{Replay, Store, is_damage};
+use crate::files::store::writer::Writer;
+use crate::files::survey::Survey;
+use crate::files::system::{now_ms, random};
 use crate::platform::Watcher;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::Options;
+use highwater_sqlite::capture::{Options, UnusedFolder};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
-/// What the last run on this machine has left.
-pub(crate) struct Remembered {
-    root: PathBuf,
-    index: Index,
-}
-
-impl Remembered {
-    pub fn load(root: &Path) -> Self {
-        Self { root: root.to_owned(), index: Folder::load_index(root) }
-    }
-
-    pub fn had_files_at(&self, url: &str) -> bool {
-        Record::of(&self.root).is_some_and(|record| record.url == url)
-    }
-
-    /// For a start at a URL without files, so that no command takes them for protected.
-    pub fn forget(root: &Path, options: &Options) -> Result<()> {
-        let Some(Record { url, .. }) = Record::of(root).filter(|record| !record.url.is_empty()) else { return Ok(()) };
-        log!(
-            "warning: the other files of {} were protected at {url}. Add --files to protect them here",
-            root.display()
-        );
-        let mut folder = Folder::open(root, options.timeout)?;
-        folder.record.get_or_insert_default().url.clear();
-        folder.save(false)
-    }
-
-    /// Whether it was no database then, and has not changed. One of a single byte must be watched, and does not count.
-    pub fn is_plain_file(&self, path: &Path) -> bool {
-        let stat = || stat_of(&path.symlink_metadata().ok()?).filter(|it| it.kind == Kind::File && it.stamp.bytes > 1);
-        let is_unchanged = |name| stat().is_some_and(|stat| self.index.is_unchanged(&name, &stat.stamp));
-        !self.index.is_empty() && Name::within(&self.root, path).is_some_and(is_unchanged)
-    }
-}
-
 pub(crate) struct Opening {
     pub barrier: Arc<Barrier>,
-    pub(super) url: String,
-    pub(super) options: Options,
-    pub(super) config: FilesConfig,
-    pub(super) folder: Arc<Mutex<Folder>>,
+    pub(in crate::files) url: String,
+    pub(in crate::files) options: Options,
+    pub(in crate::files) config: FilesConfig,
+    pub(in crate::files) folder: Arc<Mutex<Folder>>,
     index: Index,
     /// `None` if there is no catalog yet, or it cannot be read.
     replay: Option<Replay>,
-    pub(super) origin: Origin,
+    pub(in crate::files) origin: Origin,
     /// What this start has restored before its claim.
     downloaded: BTreeSet<Name>,
-    is_damaged: bool,
+    /// The directory has run with this URL, and another state has followed.
+    is_older_copy: bool,
+    /// The download of a new directory, until it has run.
+    ahead: Option<Plan>,
+    /// The catalog is only what could be read of it.
+    pub(in crate::files) is_damaged: bool,
+    /// Precedes every change of this start.
+    began_ms: u64,
     /// What an outage has left to compare later.
     scan: Option<Scan>,
-    pub(super) reconciled: Reconciled,
+    pub(in crate::files) reconciled: Reconciled,
 }
 
 impl Opening {
@@ -94,6 +72,7 @@ impl Opening {
             ));
         }
         let mut opening = Self {
+            began_ms: now_ms() - 1,
             folder: Arc::new(Mutex::new(Folder::open(&disk.root, config.options.timeout)?)),
             barrier: Arc::new(Barrier::new(disk)?),
             url: url.to_owned(),
@@ -103,6 +82,8 @@ impl Opening {
             replay: None,
             origin: Origin::First,
             downloaded: BTreeSet::new(),
+            is_older_copy: false,
+            ahead: None,
             is_damaged: false,
             scan: None,
             reconciled: Reconciled::default(),
@@ -117,20 +98,48 @@ impl Opening {
 
     fn load(&mut self) -> Result<()> {
         let Some(store) = Store::open(&self.url, &self.options)? else { return Ok(()) };
-        match store.load() {
-            Err(error) if is_damage(&error) && self.options.adopt => self.is_damaged = true,
-            Err(error) if is_damage(&error) => {
-                let advice = "On a machine that has the files, a start with --adopt stores them again";
-                return Err(Error::Other(format!("{error}. {advice}")));
+        let (mut replay, damage) = match store.load() {
+            Err(error) if is_damage(&error) => (store.salvage()?, Some(error)),
+            loaded => (loaded?, None),
+        };
+        let last = self.folder.locked().last_run(store.incarnation.get(), &self.mounts());
+        self.is_damaged = damage.is_some();
+        self.origin = plan::origin(&replay.catalog, self.is_damaged, last.as_ref());
+        self.is_older_copy =
+            !self.origin.keeps_unsent_commits() && last.as_ref().is_some_and(|it| !it.writers.is_empty());
+        if let Some(error) = damage {
+            if !self.origin.wrote_last() && !self.options.adopt {
+                damage::hand_over(&store, None, &self.options);
+                return Err(self.refuse_damage(&error));
             }
-            loaded => {
-                let replay = loaded?;
-                let last = self.folder.locked().last_run(store.incarnation.get(), &self.mounts());
-                self.origin = plan::origin(&replay.catalog, last.as_ref());
-                self.set_replay(replay);
-            }
+            log!("warning: {}", damage::describe_gap(&store).unwrap_or_else(|| error.to_string()));
+            // Lost cuts still count, so that an older copy of the directory keeps its lower number.
+            replay.catalog.cuts = replay.catalog.cuts.max(last.map_or(1, |last| last.cuts));
         }
+        self.set_replay(replay);
         Ok(())
+    }
+
+    /// Whether the databases, like the files, must become the stored ones.
+    pub fn is_older_copy(&self) -> bool {
+        self.is_older_copy && !self.options.adopt
+    }
+
+    /// Takes over the deletions that the last run could not store. `is_wiped` says that no database is left.
+    fn resume_journal(&self, is_wiped: bool) {
+        let folder = self.folder.locked();
+        // A run that keeps no journal would not have taken its lines back.
+        let is_current = folder.record.as_ref().is_some_and(|record| record.epoch.is_some());
+        // Invariant 10: deleting the last database too is an accident.
+        if is_current && !is_wiped && decide(self.origin, Finding::Deleted) == Action::RecordDeletion {
+            *self.barrier.journal.locked() = folder.load_journal();
+        } else {
+            folder.remove_journal();
+        }
+    }
+
+    fn own_paths(&self) -> BTreeSet<String> {
+        self.folder.locked().record.as_ref().map(|record| record.own.clone()).unwrap_or_default()
     }
 
     fn mounts(&self) -> BTreeSet<String> {
@@ -142,29 +151,17 @@ impl Opening {
         self.replay = Some(replay);
     }
 
-    /// A torn file would otherwise be served, and then replace its confirmed version.
-    fn require_intact_files(&self) -> Result<()> {
-        let folder = self.folder.locked();
-        let last = folder.record.as_ref().and_then(|record| folder.last_run(record.incarnation, &self.mounts()));
-        if last.is_none_or(|last| last.is_same_folder && (last.is_same_boot || last.closed_ms.is_some())) {
-            return Ok(());
-        }
-        let (root, url) = (self.barrier.disk.root.display(), &self.url);
-        Err(Error::Unavailable(format!(
-            "unavailable: {root} was copied or has lost power, so its files must be compared with {url}, which does not respond"
-        )))
-    }
-
     fn names(&self, files: &BTreeSet<PathBuf>) -> BTreeSet<Name> {
         files.iter().filter_map(|file| Name::within(&self.barrier.disk.root, file)).collect()
     }
 
     /// Removes the deleted databases from `all`, and refuses a directory that may be another application's. `local` are
-    /// those that are here. Returns those of them that are new under a deleted name.
+    /// those that are here, and `unsent` those of them without a stream. Returns those that are new under a deleted name.
     pub fn choose_databases(
         &mut self,
         all: &mut BTreeSet<PathBuf>,
         local: &BTreeSet<PathBuf>,
+        unsent: &BTreeSet<PathBuf>,
     ) -> Result<BTreeSet<PathBuf>> {
         let Some(Replay { catalog, .. }) = &self.replay else { return Ok(BTreeSet::new()) };
         let disk = &self.barrier.disk;
@@ -178,17 +175,27 @@ impl Opening {
         let is_current = self.origin != Origin::Outdated || self.options.adopt;
         let successors = if is_current { &deleted & local } else { BTreeSet::new() };
         all.retain(|file| !deleted.contains(file) || successors.contains(file));
-        if self.origin == Origin::Adopted && !local.is_empty() {
-            for name in self.names(&all.extract_if(.., |file| !file.exists()).collect()) {
+        if self.is_older_copy() {
+            all.retain(|file| !unsent.contains(file));
+        }
+        self.resume_journal(local.is_empty() && !all.is_empty());
+        for name in self.names(all) {
+            let (file, was_deleted) = (disk.path(&name), self.barrier.journal.locked().has(&name));
+            let finding = if was_deleted { Finding::Deleted } else { Finding::Missing };
+            if !local.is_empty() && !file.exists() && decide(self.origin, finding) == Action::RecordDeletion {
+                all.remove(&file);
                 self.reconciled.changes.push(Change::DeleteDatabase(name, now_ms()));
+                if was_deleted {
+                    UnusedFolder::remove_beside(&file);
+                }
             }
         }
-        if self.origin == Origin::Unknown {
+        // The second case continues a download that was interrupted.
+        if self.origin == Origin::Unknown || (self.origin == Origin::Outdated && !self.is_older_copy) {
             let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
-            let plan = Plan::new(survey, self.origin, disk)?;
-            if plan.only_restores() {
-                self.restore_ahead(plan)?;
-            }
+            let plan = Plan::new(survey, self.origin, &self.own_paths());
+            self.require_no_conflict(&plan)?;
+            self.ahead = Some(plan).filter(|plan| plan.with(Action::Restore).next().is_some());
         }
         Ok(successors)
     }
@@ -203,11 +210,13 @@ impl Opening {
     }
 
     /// A new machine downloads while the old one still serves, and fences nothing if it cannot.
-    fn restore_ahead(&mut self, plan: Plan) -> Result<()> {
+    pub fn restore_ahead(&mut self) -> Result<()> {
+        let Some(plan) = self.ahead.take() else { return Ok(()) };
         let Replay { catalog, store, .. } = self.replay.as_ref().expect("the catalog was read");
         // From here on, the directory is an earlier state of the stored one.
         let mut folder = self.folder.locked();
-        folder.record = Some(Record { writers: Vec::new(), ..self.record(catalog, store) });
+        let own = plan.with(Action::Upload).map(Name::to_string).collect();
+        folder.record = Some(Record { writers: Vec::new(), epoch: None, own, ..self.record(catalog, store) });
         folder.save(false)?;
         self.origin = Origin::Outdated;
         self.downloaded = plan.missing();
@@ -244,15 +253,12 @@ impl Opening {
         let (last, cuts) = self.replay.as_ref().map(|it| (it.catalog.claim, it.catalog.cuts)).unwrap_or_default();
         let id = random();
         // If this start is interrupted, the next one must not take its claim for another machine's.
-        if matches!(self.origin, Origin::Own | Origin::Torn { .. }) {
+        if self.origin.wrote_last() {
             let mut folder = self.folder.locked();
             folder.record.get_or_insert_default().writers = vec![last.writer, id];
             folder.save(false)?;
         }
         let writer = Writer::claim(store.clone(), id, last, end)?;
-        if self.is_damaged {
-            Collection::rebuild(&writer, &Catalog::default(), now_ms())?.publish(&writer)?;
-        }
         let mut replay = self.replay.take().map_or_else(|| store.load(), Ok)?;
         match replay.catch_up() {
             Err(error) if is_damage(&error) => replay = store.load()?,
@@ -271,34 +277,23 @@ impl Opening {
         Ok(())
     }
 
-    /// Makes the directory hold every stored file. In an outage it only notes what is here.
-    pub fn reconcile(&mut self, databases: &BTreeSet<PathBuf>) -> Result<()> {
+    /// Makes the directory hold every stored file. In an outage it only notes what is here. The start has restored
+    /// those of the `databases` that were `absent`.
+    pub fn reconcile(&mut self, databases: &BTreeSet<PathBuf>, absent: &BTreeSet<PathBuf>) -> Result<()> {
         let (disk, databases) = (&self.barrier.disk, self.names(databases));
         let Some(Replay { catalog, store, .. }) = &self.replay else {
-            let scan = disk.scan(&databases)?;
-            // Programs replace a missing key silently. Only an orderly end leaves an index that can show one.
-            let was_closed = self.folder.locked().record.as_ref().is_some_and(|record| record.closed_ms.is_some());
-            if was_closed && scan.paths.len() < self.index.len() {
-                let (root, url) = (disk.root.display(), &self.url);
-                return Err(Error::Unavailable(format!(
-                    "unavailable: {root} lacks files that only {url} has, and that does not respond"
-                )));
-            }
-            log!("warning: no file is restored, and none is protected, until {} responds", self.url);
-            self.scan = Some(scan);
-            let mut folder = self.folder.locked();
-            if was_closed {
-                folder.record.get_or_insert_default().closed_ms = None;
-                folder.save(true)?;
-            }
-            return Ok(());
+            return self.begin_late(&databases);
         };
         let (index, downloaded) = (std::mem::take(&mut self.index), std::mem::take(&mut self.downloaded));
-        let survey = Survey::of(disk, &databases, catalog, &index, &self.options)?;
+        let mut survey = Survey::of(disk, &databases, catalog, &index, &self.options)?;
+        survey.find_deleted(&self.barrier.journal.locked());
+        if let Origin::Crashed { .. } = self.origin {
+            survey.find_later(disk, store, catalog)?;
+        }
         // The other machine may have changed a file since the check before the claim, and it is too late to refuse.
-        let origin = if self.origin == Origin::Unknown { Origin::Torn { until_ms: u64::MAX } } else { self.origin };
+        let origin = if self.origin == Origin::Unknown { Origin::Copied } else { self.origin };
         let is_empty = survey.findings.is_empty();
-        let mut plan = Plan::new(survey, origin, disk)?;
+        let mut plan = Plan::new(survey, origin, &self.own_paths());
         plan.discard(disk, move |name, stat| downloaded.contains(name) && index.is_unchanged(name, &stat.stamp));
         let mut folder = self.folder.locked();
         // A power loss may tear the files that are restored next, and the next start must then restore them again.
@@ -311,6 +306,7 @@ impl Opening {
         }
         plan.set_aside(disk, &folder, catalog, &databases)?;
         drop(folder);
+        self.explain(&plan, catalog, &(&self.names(absent) & &databases));
         let lost = plan.lost(disk, catalog, origin);
         losses::warn(disk, &self.url, catalog, &lost);
         let mut reconciled = Reconciled { lost, ..plan.restore(disk, store, catalog, &self.options)? };
@@ -333,6 +329,7 @@ impl Opening {
             url: self.url.clone(),
             incarnation: store.incarnation.get(),
             writers: vec![catalog.claim.writer],
+            epoch: Some(catalog.claim.epoch),
             excluded: self.barrier.disk.excluded.clone(),
             logs: self.config.logs.clone(),
             mounts: self.mounts(),
@@ -348,64 +345,7 @@ impl Opening {
         if has_contents || folder.exists() { folder.save(true) } else { Ok(()) }
     }
 
-    pub(super) fn is_late(&self) -> bool {
-        self.scan.is_some()
-    }
-
-    /// The claim of a start in an outage. The program is running, so it changes no file, and fences no later writer.
-    pub(super) fn claim_late(&mut self) -> Result<()> {
-        self.load()?;
-        if matches!(self.origin, Origin::Outdated | Origin::Unknown) {
-            return Err(Error::TakenOver);
-        }
-        self.claim_after(Some(self.replay.as_ref().map_or(0, |replay| replay.decoded)))?;
-        let Replay { catalog, .. } = self.replay.as_ref().expect("the catalog is claimed");
-        let Scan { paths, .. } = self.scan.take().unwrap_or_default();
-        let missing =
-            catalog.entries.keys().filter(|name| !paths.contains_key(name) && !self.barrier.disk.ignores(name));
-        let missing = Vec::from_iter(missing.map(Name::to_string));
-        if !missing.is_empty() {
-            log!(
-                "warning: the program was started without these stored files: {}. The next start restores them. If it has \
-                 replaced one, `highwater db restore` with --at {} has the earlier version",
-                crate::tree::names(&missing),
-                show_time(catalog.time_ms)
-            );
-        }
-        for (name, stat) in paths {
-            if catalog.entries.get(&name).is_some_and(|entry| self.index.holds(&name, &stat.stamp, entry)) {
-                self.reconciled.known.insert(&name, &stat);
-            } else {
-                self.reconciled.add_unstored(&name, &stat);
-            }
-        }
-        self.record_run(true)
-    }
-
-    pub(super) fn take_catalog(&mut self) -> Catalog {
+    pub(in crate::files) fn take_catalog(&mut self) -> Catalog {
         self.replay.take().expect("the catalog is claimed").catalog
-    }
-
-    /// Says what the start did, and what the gate does not cover.
-    pub fn announce(&self) {
-        let Reconciled { known, unstored, restored, .. } = &self.reconciled;
-        let (root, count) = (self.barrier.disk.root.display(), known.paths().len());
-        if !self.is_late() {
-            log!("{root}: protecting {count} other path(s): restored {restored}, uploading {}", unstored.len());
-        }
-        let logs = Vec::from_iter(self.config.logs.iter().filter(|it| !it.is_empty()).map(String::as_str)).join(", ");
-        let mut exceptions = Vec::new();
-        if !logs.is_empty() {
-            let writes = if self.config.has_default_logs() { "text appended" } else { "writes" };
-            exceptions.push(format!("{writes} to {logs} (--files-log)"));
-        }
-        if let Some(bytes) = self.config.wait_bytes {
-            let size =
-                if bytes.is_multiple_of(1 << 20) { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") };
-            exceptions.push(format!("files above {size} (--files-wait)"));
-        }
-        if !exceptions.is_empty() {
-            log!("no response or commit waits for {}; those upload in the background", exceptions.join(" or "));
-        }
     }
 }

@@ -1,20 +1,26 @@
 //! A directory's stored files, for the commands that work on its URL.
 
-use super::catalog::{Catalog, Change, Claim, Cut, Loss};
-use super::entry::{Chunk, Kind};
-use super::local::disk::Disk;
-use super::local::folder::{Record, Status};
-use super::local::index::Index;
-use super::local::install::Install;
-use super::local::plan::Finding;
-use super::losses;
-use super::name::Name;
-use super::store::reader::{Past, Store, is_damage};
-use super::store::transfer;
-use super::store::writer::Writer;
-use super::survey::Survey;
-use super::system::{now_ms, random, show_time};
+mod copying;
+mod rollback;
+
+pub use copying::Copying;
+pub use rollback::Takeover;
+
 use crate::error::Error;
+use crate::files::catalog::{Catalog, Change};
+use crate::files::damage;
+use crate::files::entry::{Chunk, Kind};
+use crate::files::local::disk::Disk;
+use crate::files::local::folder::{Record, Status};
+use crate::files::local::index::Index;
+use crate::files::local::install::Install;
+use crate::files::local::plan::Finding;
+use crate::files::losses;
+use crate::files::name::Name;
+use crate::files::store::reader::{Past, Store, is_damage};
+use crate::files::store::transfer;
+use crate::files::survey::Survey;
+use crate::files::system::{now_ms, random};
 use crate::platform::sync_file_system;
 use crate::tree::exclude::is_excluded;
 use highwater_sqlite::capture::{CatalogStream, DirectoryStream, Event, Options};
@@ -94,6 +100,8 @@ pub struct Report {
     pub incomplete: BTreeMap<String, String>,
     /// If a path is pending or incomplete, the time of the last whole state.
     pub whole_time_ms: Option<u64>,
+    /// What the list of the files has lost.
+    pub damage: Option<String>,
     /// After a restore, the commands that bring that state back.
     #[serde(skip)]
     pub way_back: Option<String>,
@@ -116,13 +124,38 @@ impl Stored {
         Ok(Some(Self { store, options: options.clone(), catalog: replay.catalog, offset: Some(replay.offset) }))
     }
 
+    /// Like [`Self::open`], but gives what is left of a damaged catalog. Its reports say so.
+    pub fn salvage(url: &str, options: &Options) -> Result<Option<Self>, Error> {
+        let Some(store) = Store::open(url, options)? else { return Ok(None) };
+        let replay = store.load().or_else(|error| if is_damage(&error) { store.salvage() } else { Err(error) })?;
+        let store = store.skipping_damage();
+        Ok(Some(Self {
+            store,
+            options: options.clone(),
+            catalog: replay.catalog,
+            offset: Some(if replay.store.skips_damage { replay.decoded } else { replay.offset }),
+        }))
+    }
+
+    fn with_catalog(&self, catalog: Catalog) -> Self {
+        Self { store: self.store.clone(), options: self.options.clone(), catalog, offset: None }
+    }
+
     /// An earlier state, and the time to which its databases must be restored. `None` if no files were protected then.
     pub fn at(&self, time_ms: u64) -> Result<Option<(Self, u64)>, Error> {
         let whole = Past::whole_state_of(&self.catalog, time_ms);
-        let Some(past) = (if whole.is_some() { whole } else { self.store.load_at(time_ms)? }) else { return Ok(None) };
-        let stored =
-            Self { store: self.store.clone(), options: self.options.clone(), catalog: past.catalog, offset: None };
-        Ok(Some((stored, past.time_ms)))
+        if let Some(Past { catalog, time_ms }) = whole {
+            return Ok(Some((self.with_catalog(catalog), time_ms)));
+        }
+        // Damage after that time does not touch it.
+        let store = Store { skips_damage: false, damage: Default::default(), ..self.store.clone() };
+        let past = match store.load_at(time_ms) {
+            Err(error) if is_damage(&error) && self.store.skips_damage => {
+                Some(store.skipping_damage().load_at(time_ms)?.ok_or(error)?)
+            }
+            past => past?,
+        };
+        Ok(past.map(|past| (Self { store, ..self.with_catalog(past.catalog) }, past.time_ms)))
     }
 
     /// Whether the database with this relative path was deleted.
@@ -200,11 +233,13 @@ impl Stored {
             pending: self.catalog.pending.iter().filter(|name| is_wanted(name)).map(Name::to_string).collect(),
             incomplete: losses::describe_all(&self.catalog).collect(),
             whole_time_ms: self.catalog.whole_time_ms(now_ms()),
+            damage: damage::describe_gap(&self.store),
             way_back: losses::way_back(self.store.url(), &self.catalog),
             ..Report::default()
         };
         report.incomplete.retain(|name, _| Path::new(name).starts_with(only));
         if report.paths == 0 {
+            self.hand_over_damage(None);
             return Ok(report);
         }
         std::fs::create_dir_all(root).map_err(Error::io(format!("cannot create {}", root.display())))?;
@@ -223,23 +258,38 @@ impl Stored {
         let failures =
             while_syncing(root, || Install::new(root, random()).run(&self.store, &self.options, missing, Vec::new()))?;
         report.problems.extend(failures.into_iter().map(|(name, why)| (name.to_string(), why)));
+        self.hand_over_damage(None);
         Ok(report)
     }
 
-    /// Runs `work` for each distinct chunk.
-    fn for_each_chunk<R: Send>(
+    fn hand_over_damage(&self, root: Option<&Path>) {
+        // The disk cannot repair an earlier state.
+        if self.offset.is_some() {
+            damage::hand_over(&self.store, root, &self.options);
+        }
+    }
+
+    /// Runs `work` for each distinct chunk. Returns the paths for which that has met damage.
+    fn find_damaged(
         &self,
         step: &'static str,
-        work: impl Fn(Chunk) -> Result<R, Error> + Sync,
-    ) -> Result<Vec<R>, Error> {
+        work: impl Fn(Chunk) -> Result<(), Error> + Sync,
+    ) -> Result<Vec<String>, Error> {
         let chunks = self.catalog.entries.values().flat_map(|entry| entry.content.chunks());
         let distinct = BTreeMap::from_iter(chunks.map(|chunk| (chunk.id, (u64::from(chunk.bytes), *chunk))));
         let (done, total) = (AtomicU64::new(0), distinct.values().map(|(bytes, _)| bytes).sum());
-        transfer::for_each(&self.store, distinct.into_values().collect(), |chunk: Chunk| {
+        let lost = transfer::for_each(&self.store, distinct.into_values().collect(), |chunk: Chunk| {
             let bytes = u64::from(chunk.bytes);
             (self.options.report)(Event::Progress(step, done.fetch_add(bytes, Ordering::Relaxed) + bytes, total));
-            work(chunk)
-        })
+            match work(chunk) {
+                Err(error) if is_damage(&error) => Ok(Some(chunk.id)),
+                done => done.map(|()| None),
+            }
+        })?;
+        let lost = HashSet::<_>::from_iter(lost.into_iter().flatten());
+        let entries = self.catalog.entries.iter();
+        let damaged = entries.filter(|(_, entry)| entry.content.chunks().iter().any(|chunk| lost.contains(&chunk.id)));
+        Ok(damaged.map(|(name, _)| name.to_string()).collect())
     }
 
     /// Reads every chunk. With a `root`, it also compares that directory, except for these `databases`.
@@ -261,8 +311,8 @@ impl Stored {
                 let problem = match finding {
                     Finding::Same | Finding::OtherAttributes => continue,
                     Finding::OtherContents if is_lagging_log(name) => continue,
-                    Finding::OtherContents => "it differs from the stored file",
-                    Finding::Missing => "it is stored, but missing here",
+                    Finding::OtherContents | Finding::Later => "it differs from the stored file",
+                    Finding::Missing | Finding::Deleted => "it is stored, but missing here",
                     Finding::Extra => "it is not stored",
                 };
                 report.problems.insert(name.to_string(), problem.to_owned());
@@ -271,132 +321,12 @@ impl Stored {
                 .problems
                 .extend(survey.scan.unreadable.iter().map(|it| (it.to_string(), "it cannot be read".to_owned())));
         }
-        let lost = self.for_each_chunk("verifying files", |chunk| match self.store.contents(&chunk) {
-            Err(error) if is_damage(&error) => Ok(Some(chunk.id)),
-            read => read.map(|_| None),
-        })?;
-        let lost = HashSet::<_>::from_iter(lost.into_iter().flatten());
-        for (name, entry) in &self.catalog.entries {
-            if entry.content.chunks().iter().any(|chunk| lost.contains(&chunk.id)) {
-                report.problems.insert(name.to_string(), "its stored copy is damaged".to_owned());
-            }
+        for name in self.find_damaged("verifying files", |chunk| self.store.contents(&chunk).map(drop))? {
+            report.problems.insert(name, "its stored copy is damaged".to_owned());
         }
+        report.damage = damage::describe_gap(&self.store);
+        self.hand_over_damage(root);
         Ok(report)
-    }
-
-    /// Stores this state at a URL that has no files yet. It appears there at once, or not at all.
-    pub fn copy_to(&self, url: &str) -> Result<(), Error> {
-        let store = Store::create(url, &self.options)?;
-        let require_new = || match store.load() {
-            Ok(replay) if replay.catalog.cuts == 0 => Ok(()),
-            Err(error) if !is_damage(&error) => Err(error),
-            _ => Err(Error::Other(format!("not_empty: {url} already holds files or a database"))),
-        };
-        require_new()?;
-        let writer = Writer::claim(store.clone(), random(), Claim::default(), None)?;
-        require_new()?;
-        let lease = writer.lease();
-        self.for_each_chunk("copying files", |chunk| writer.put(&lease, chunk.id, &self.store.chunk(chunk.id)?))?;
-        if let Some(time_ms) = self.catalog.whole_time_ms(now_ms()) {
-            log!(
-                "warning: some files are incomplete, and the last whole state, of {}, is not copied",
-                show_time(time_ms)
-            );
-        }
-        let changes = self.catalog.changes().filter_map(|change| match change {
-            Change::DeleteDatabase(..) | Change::WholeAt(_) | Change::WholeEntry(..) => None,
-            Change::Lost(name, loss) => Some(Change::Lost(name, Loss { whole_ms: None, ..loss })),
-            change => Some(change),
-        });
-        writer.append(&[Cut::at(now_ms(), changes.collect())])
-    }
-
-    /// What takes this state back to `past`. The databases that were `created_later` count as deleted.
-    fn changes_back_to(&self, past: &Self, created_later: &[&str]) -> Vec<Change> {
-        let (now, past) = (&self.catalog, &past.catalog);
-        // A file that was pending then stays, because only a later version has its contents.
-        let removed = now.entries.keys().chain(&now.pending).filter(|name| !past.has(name));
-        let mut changes = Vec::from_iter(BTreeSet::from_iter(removed).into_iter().cloned().map(Change::Remove));
-        for (name, entry) in &past.entries {
-            if now.entries.get(name) != Some(entry) || (now.pending.contains(name) && !past.pending.contains(name)) {
-                changes.push(Change::Put(name.clone(), entry.clone()));
-            }
-        }
-        let mut deleted = parse_all(created_later);
-        deleted.extend(past.deleted_databases.keys().cloned());
-        changes.extend(
-            now.deleted_databases.keys().filter(|it| !deleted.contains(it)).cloned().map(Change::ForgetDeletion),
-        );
-        deleted.retain(|name| !now.deleted_databases.contains_key(name));
-        changes.extend(deleted.into_iter().map(|name| Change::DeleteDatabase(name, now_ms())));
-        changes
-    }
-
-    /// How many paths a rollback to `past` would change.
-    #[must_use]
-    pub fn count_changes(&self, past: &Self, created_later: &[&str]) -> usize {
-        self.changes_back_to(past, created_later).len()
-    }
-
-    /// Fences the writer.
-    pub fn take_over(&self) -> Result<Takeover, Error> {
-        let writer = Writer::claim(self.store.clone(), random(), self.catalog.claim, None)?;
-        let current = Self {
-            store: self.store.clone(),
-            options: self.options.clone(),
-            catalog: self.store.load()?.catalog,
-            offset: None,
-        };
-        Ok(Takeover { writer, current })
-    }
-}
-
-/// The right to change a catalog whose program is fenced.
-pub struct Takeover {
-    writer: Writer,
-    current: Stored,
-}
-
-impl Takeover {
-    /// The time of the writer's last change.
-    #[must_use]
-    pub fn last_time_ms(&self) -> u64 {
-        self.current.catalog.time_ms
-    }
-
-    /// Brings back the paths that were deleted since that time, and returns how many. It precedes the rollback of the
-    /// databases, so that an interruption leaves no row without its file.
-    pub fn bring_back_deleted(&mut self, time_ms: u64, created_later: &[&str]) -> Result<usize, Error> {
-        let Some((past, _)) = self.current.at(time_ms)? else { return Ok(0) };
-        let (now, databases) = (&self.current.catalog, parse_all(created_later));
-        let is_taken = |name: Name| {
-            now.entries.get(&name).is_some_and(|entry| entry.content.kind() != Kind::Directory)
-                || name.belongs_to(|it| databases.contains(it))
-        };
-        let deleted =
-            past.catalog.entries.into_iter().filter(|(name, _)| !now.has(name) && !name.ancestors().any(is_taken));
-        let cut = Cut::at(now_ms(), deleted.map(|(name, entry)| Change::Put(name, entry)).collect());
-        if !cut.changes.is_empty() {
-            self.writer.append(std::slice::from_ref(&cut))?;
-            self.current.catalog.apply(&cut);
-        }
-        Ok(cut.changes.len())
-    }
-
-    /// Records the files of that time as the next cut, so that it can be undone. Returns how many paths have changed.
-    pub fn roll_back(self, time_ms: u64, created_later: &[&str]) -> Result<usize, Error> {
-        // Read again, because the writer may have collected that state before it was fenced.
-        let Some((past, _)) = self.current.at(time_ms)? else { return Ok(0) };
-        let mut changes = self.current.changes_back_to(&past, created_later);
-        let count = changes.len();
-        // A version that was torn or outdated then must not pass for a good one now.
-        let has_later_version = |name| !past.catalog.entries.contains_key(name) && self.current.catalog.has(name);
-        let marks = Vec::from_iter(past.catalog.marks());
-        changes.push(Change::DismissLosses);
-        changes
-            .extend(marks.iter().filter(|it| !matches!(it, Change::Pending(name) if has_later_version(name))).cloned());
-        self.writer.append(&[Cut::at(now_ms(), changes)])?;
-        Ok(count)
     }
 }
 

@@ -1,0 +1,41 @@
+//! What a directory's record adds to the commands that read it: lost members, unfinished operations, and repairs.
+
+use super::capture::failure;
+use super::files::options;
+use super::list;
+use anyhow::Result;
+use highwater_client::Nodes;
+use highwater_client::code::{Code, Coded};
+use highwater_protect::record;
+use highwater_sqlite::capture::WriterRecord;
+use std::collections::BTreeSet;
+
+/// Warns of an unfinished operation, and names and returns the members of which nothing is left. `stored` are those
+/// that the command has found.
+pub(super) fn check(url: &str, stored: &BTreeSet<String>, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
+    let url = url.trim_end_matches('/');
+    let record = record::read(url, &options(nodes)).map_err(failure)?;
+    let rollback = record::unfinished_rollback(url, &record).map(|condition| condition.message);
+    for text in rollback.into_iter().chain(record::unfinished_move(url, &record)) {
+        eprintln!("highwater: warning: {text}");
+    }
+    let lost = if record.members.is_subset(stored) { BTreeSet::new() } else { lost_members(url, &record, nodes)? };
+    for member in &lost {
+        eprintln!("highwater: warning: {}", record::describe_loss(url, member));
+    }
+    Ok(lost)
+}
+
+/// The listing follows the read of the record, so that a new member cannot pass for a lost one.
+pub(super) fn lost_members(url: &str, record: &WriterRecord, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
+    Ok(&record.members - &list::below(url, nodes.cloned())?.members())
+}
+
+/// Hands a failed read of a database's latest state to its directory's writer, if damage was the cause.
+pub(super) fn hand_over(url: &str, error: &impl Coded, nodes: Option<&Nodes>) {
+    if error.kind() == Code::Damaged
+        && let Some((directory, member)) = record::directory_of(url, &options(nodes))
+    {
+        record::report_damage(directory, &options(nodes), |findings| _ = findings.databases.insert(member.clone()));
+    }
+}

@@ -1,0 +1,192 @@
+//! Loses, cuts and flips one stored object of each kind.
+
+use super::busy::await_protection;
+use super::{noise, tree, write};
+use crate::capture::directories::confirm;
+use crate::capture::gate::Gated;
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::{CREATE, ROWS, insert};
+use crate::content::{stock, stock_write};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+#[derive(Debug, Clone, Copy)]
+enum Harm {
+    Lose,
+    Cut,
+    Flip,
+}
+
+const HARMS: [Harm; 3] = [Harm::Lose, Harm::Cut, Harm::Flip];
+const FILES: [&str; 3] = ["first", "second", "third"];
+const ALL: [&str; 5] = ["a.db", "b.db", "first", "second", "third"];
+
+impl Harm {
+    fn apply(self, object: &Path) {
+        let mut bytes = fs::read(object).expect("it exists");
+        let middle = bytes.len() / 2;
+        match self {
+            Self::Lose => return fs::remove_file(object).expect("it exists"),
+            Self::Cut => bytes.truncate(middle),
+            Self::Flip => bytes[middle] ^= 1,
+        }
+        fs::write(object, bytes).expect("it is written");
+    }
+}
+
+/// A running directory. `a.db` and the catalog each have a snapshot, and two later appends.
+fn running(kind: Kind) -> (Place, Gated) {
+    let place = Place::new(kind);
+    write(&place, "data/first", noise(0, 3_000));
+    stock_write(&place.path("data/b.db"), CREATE);
+    place.sql("URL data/ --files", "data/a.db", CREATE).ok();
+    // A repair publishes a snapshot.
+    write(&place, "data/.highwater/damaged", "");
+    let gated = place.gated("URL data/");
+    place.run("db snapshot data/a.db").ok();
+    await_protection(&place);
+    for (row, name) in (2..).zip(&FILES[1..]) {
+        write(&place, "staged", noise(row, 1_000));
+        fs::rename(place.path("staged"), place.path("data").join(name)).expect("it is renamed");
+        stock_write(&place.path("data/a.db"), &insert(row));
+        confirm(&gated);
+    }
+    (place, gated)
+}
+
+/// Of a log, the last object but one. Otherwise the largest.
+fn object(place: &Place, stream: &str, kind: &str) -> PathBuf {
+    let folders = place.path("replica/app").join(stream).read_dir().expect("a stream").flatten();
+    let objects = folders.filter_map(|folder| folder.path().join(kind).read_dir().ok()).flatten().flatten();
+    let mut objects = Vec::from_iter(objects.map(|object| object.path()));
+    objects.sort();
+    if kind == "log" {
+        return objects.remove(objects.len() - 2);
+    }
+    objects.into_iter().max_by_key(|object| object.metadata().expect("it exists").len()).expect("an object")
+}
+
+/// What a restore without the disk lacks. All else must be right, and the exit status must tell.
+#[track_caller]
+fn lacking(place: &Place, url: &str) -> Vec<&'static str> {
+    let (copy, data) = (place.path("copy"), place.path("data"));
+    drop(fs::remove_dir_all(&copy));
+    let restore = place.run(&format!("db restore {url} copy/"));
+    let (restored, lacking): (Vec<_>, Vec<_>) = ALL.into_iter().partition(|name| copy.join(name).exists());
+    for name in restored {
+        match name {
+            "a.db" => assert_eq!(stock(&copy.join(name), ROWS), "1,2,3\n"),
+            "b.db" => assert_eq!(stock(&copy.join(name), ROWS), "1\n"),
+            _ => assert!(fs::read(copy.join(name)).ok() == fs::read(data.join(name)).ok(), "{name}"),
+        }
+    }
+    assert_eq!(restore.status, if lacking.is_empty() { 0 } else { 6 }, "{lacking:?}: {}", restore.stderr);
+    lacking
+}
+
+/// `db verify` finds the damage, and the verdict is "protected" again only once all can be restored.
+fn check_repair(place: &Place, gated: Gated, may_cost: &[&str], must_cost: bool) {
+    // The writer's own listing would race with these commands.
+    crate::fixture::signal(&gated.capture.process, rustix::process::Signal::STOP);
+    let (lost, verified) = (lacking(place, "URL"), place.run("db verify URL").status);
+    crate::fixture::signal(&gated.capture.process, rustix::process::Signal::CONT);
+    assert!(lost.iter().all(|name| may_cost.contains(name)) && !(must_cost && lost.is_empty()), "{lost:?}");
+    assert_eq!(verified == 0, lost.is_empty());
+    place.run("db verify data");
+    await_protection(place);
+    assert_eq!(lacking(place, "URL"), [""; 0]);
+    confirm(&gated);
+    place.run("protect URL new/ -- true").ok();
+    assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn damage_in_a_bucket_costs_what_it_touches_until_the_writer_repairs_it() {
+    // The database still has its whole log, and the catalog's log has a copy of its manifest.
+    let table: [(_, _, &[_]); 7] = [
+        ("a.db", "log", &["a.db"]),
+        ("a.db", "snap", &[]),
+        ("a.db", "chunk", &[]),
+        ("", "log", &["second"]),
+        ("", "snap", &[]),
+        ("", "chunk", &["first"]),
+        (".protect/writer", "log", &[]),
+    ];
+    for (stream, kind, cost) in table {
+        for harm in HARMS {
+            println!("{harm:?} {stream}/{kind}");
+            let (place, gated) = running(Kind::Folder);
+            harm.apply(&object(&place, stream, kind));
+            // No listing shows a flipped bit, so the writer cannot have repaired that yet.
+            check_repair(&place, gated, cost, matches!(harm, Harm::Flip) && !cost.is_empty());
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn damage_on_a_server_is_repaired_by_the_writer() {
+    let chunk = noise(0, 16);
+    // A server checks whole blocks, which small neighbours share.
+    for (bytes, may_cost) in [(&chunk[..], &FILES[..]), (b"second", &FILES)] {
+        let (mut place, gated) = running(Kind::Server);
+        // A backup moves everything from the server's WAL into its data files.
+        place.run(&format!("backup {} backup", place.server_url)).ok();
+        place.server().terminate();
+        assert!(crate::chunks::corrupt(&place.server().data, bytes) > 0);
+        place.server().restart();
+        check_repair(&place, gated, may_cost, true);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn advice_for_a_lost_or_corrupt_root_loses_nothing() {
+    for (stream, cost) in [("a.db", &["a.db"][..]), ("", &FILES)] {
+        for harm in HARMS {
+            println!("{harm:?} {stream}");
+            let (place, gated) = running(Kind::Folder);
+            gated.capture.stop();
+            harm.apply(&place.path("replica/app").join(stream).join("root"));
+            assert_eq!(lacking(&place, "URL"), cost);
+            let (advice, url) = if let Harm::Lose = harm { ("once with --adopt", "URL") } else { ("new URL", "URL-2") };
+            place.run("protect URL new/ -- true").fails(1, &[advice]);
+            place.run(&format!("protect {url} data/ --files --adopt -- true")).ok();
+            assert_eq!(lacking(&place, url), [""; 0]);
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn only_the_disk_that_wrote_last_starts_on_a_damaged_catalog_unasked() {
+    for has_disk in [true, false] {
+        let (place, gated) = running(Kind::Folder);
+        gated.capture.stop();
+        let history = place.run("db history URL --json").json();
+        let earlier = history["files"]["changes"][0]["time"].as_str().unwrap();
+        Harm::Flip.apply(&object(&place, "", "log"));
+        let refused = place.run("protect URL new/ -- true");
+        place.follow(refused.fails(1, &["machine that wrote last"]), "restore").fails(6, &["missing or outdated"]);
+        let (root, flag) = if has_disk { ("data", "") } else { ("new", "--adopt") };
+        place.run(&format!("protect URL {root}/ {flag} -- true")).ok();
+        place.run("db restore URL repaired/").ok();
+        assert_eq!(tree(&place.path("repaired")), tree(&place.path(if has_disk { "data" } else { "intact" })));
+        place.run(&format!("db restore URL earlier/ --at {earlier}")).ok();
+        assert!(place.path("earlier/first").exists() && !place.path("earlier/third").exists());
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn member_of_which_nothing_is_left_is_named_unless_it_was_deleted() {
+    let (place, gated) = running(Kind::Folder);
+    gated.capture.stop();
+    fs::remove_dir_all(place.path("replica/app/b.db")).unwrap();
+    assert_eq!(lacking(&place, "URL"), ["b.db"]);
+    place.run("protect URL new/ -- true").fails(0, &["lost all of b.db"]);
+    place.follow(place.run("db verify URL").fails(4, &["lost all of b.db"]), "dismiss").ok();
+    place.run("db delete URL/a.db --yes").ok();
+    place.run("db verify URL").ok();
+}

@@ -1,0 +1,82 @@
+//! A start on each kind of disk gives databases and files the same state, and says what it did.
+
+use super::starts::lost;
+use super::{noise, read, tree, write};
+use crate::capture::directories::confirm;
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::{CREATE, ROWS, insert};
+use crate::content::stock_write;
+use std::fs;
+
+fn reboot(place: &Place) {
+    let record = read(place, "data/.highwater/files.json").expect("a record");
+    write(place, "data/.highwater/files.json", record.replace(r#""boot":""#, r#""boot":"earlier"#));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn crash_after_an_outage_keeps_rows_edits_and_deletions_and_no_torn_file() {
+    let mut place = Place::new(Kind::Server);
+    for name in ["page", "job", "vanished", "zeroed", "folder/moved"] {
+        write(&place, &format!("data/{name}"), "old");
+    }
+    stock_write(&place.path("data/tenant.db"), CREATE);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/ --gate-max-wait 1s");
+    super::busy::await_protection(&place);
+    place.set_down(true);
+    write(&place, "data/page", "new");
+    fs::remove_file(place.path("data/job")).unwrap();
+    fs::remove_file(place.path("data/tenant.db")).unwrap();
+    fs::rename(place.path("data/folder"), place.path("data/renamed")).unwrap();
+    stock_write(&place.path("data/app.db"), &insert(2));
+    confirm(&gated);
+    drop(gated);
+    fs::remove_file(place.path("data/vanished")).unwrap();
+    write(&place, "data/zeroed", [noise(1, 4_096), vec![0; 4_096]].concat());
+    reboot(&place);
+    place.set_down(false);
+    let start = place.sql("URL data/", "data/app.db", ROWS);
+    assert_eq!(start.ok(), "1,2\n");
+    start.fails(0, &["are restored: vanished.", ": zeroed"]);
+    place.run("db restore URL copy/").ok();
+    assert_eq!(tree(&place.path("copy")), tree(&place.path("data")));
+    let names = ["page", "vanished", "zeroed", "renamed/moved"];
+    assert_eq!(names.map(|name| read(&place, &format!("copy/{name}")).unwrap()), ["new", "old", "old", "old"]);
+    assert!(!["job", "folder", "tenant.db"].iter().any(|name| place.path("copy").join(name).exists()));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn older_disk_gives_up_its_unsent_rows_together_with_their_files() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    write(&place, "data/unsent", "unsent");
+    stock_write(&place.path("data/app.db"), &insert(2));
+    place.run("protect URL other/ -- touch other/later").ok();
+    assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1\n");
+    assert_eq!(lost(&place, "data", "unsent"), ["unsent"]);
+    place.run("db export-lost data/app.db").ok();
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_volume_keeps_its_own_files_and_advice_deletes_nothing() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/app.ini", "old");
+    write(&place, "data/upload", "upload");
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    write(&place, "new/app.ini", "new");
+    write(&place, "new/.gitkeep", "");
+    place.run("protect URL new/ -- true").fails(1, &["--exclude /app.ini", "DELETES there the 1 path"]);
+    assert_eq!(
+        place.run("protect URL new/ --exclude /app.ini -- cat new/app.ini new/upload new/.gitkeep").ok(),
+        "newupload"
+    );
+
+    write(&place, "adopted/app.ini", "adopted");
+    let adopted = place.run("protect URL adopted/ --adopt -- true");
+    let advice = adopted.fails(0, &["deletes 2 stored path(s), and replaces 1"]).replace("` undoes", " --yes` undoes");
+    place.follow(&advice, "rollback").ok();
+    assert_eq!(place.run("protect URL adopted/ -- cat adopted/app.ini adopted/upload").ok(), "oldupload");
+}

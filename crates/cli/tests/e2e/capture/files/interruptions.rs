@@ -1,0 +1,166 @@
+//! A rollback and a move of a directory, killed before each of their writes.
+
+use super::{chunks, noise, read, write};
+use crate::capture::directories::confirm;
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::{CREATE, ROWS, compile_faults, insert, replace_folder};
+use crate::content::{stock, stock_write};
+use crate::fixture::{ProcessOutput, wait_for};
+use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::SystemTime;
+
+const EARLIER: &str = "1 1 earlier deleted";
+const LATER: &str = "1,2 1,2 later ";
+
+/// A directory that has had both states, and a time at which it had the earlier one.
+fn place_with_history(kind: Kind) -> (Place, String) {
+    let place = Place::new(kind);
+    write(&place, "data/page", "earlier");
+    write(&place, "data/deleted", "deleted");
+    write(&place, "data/upload", noise(1, 1_000));
+    stock_write(&place.path("data/a.db"), CREATE);
+    place.sql("URL data/ --files", "data/b.db", CREATE).ok();
+    let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+    let running = place.sidecar("URL data/");
+    write(&place, "data/page", "later");
+    fs::remove_file(place.path("data/deleted")).expect("it exists");
+    stock_write(&place.path("data/a.db"), &insert(2));
+    stock_write(&place.path("data/b.db"), &insert(2));
+    running.stop();
+    (place, time)
+}
+
+fn state(place: &Place, root: &str) -> String {
+    let rows = ["a.db", "b.db"].map(|name| stock(&place.path(root).join(name), ROWS).trim().to_owned());
+    let files = ["page", "deleted"].map(|name| read(place, &format!("{root}/{name}")).unwrap_or_default());
+    [rows, files].concat().join(" ")
+}
+
+/// Calls `check` after each kill until that returns `false`, or the command ends by itself. Returns the kills.
+fn kill_at_each_write(place: &Place, line: &str, mut check: impl FnMut(usize) -> bool) -> usize {
+    let library = compile_faults(place.path("faults.so"));
+    replace_folder(&place.path("replica"), &place.path("saved"));
+    let goes_on = |point: &usize| {
+        replace_folder(&place.path("saved"), &place.path("replica"));
+        let mut command = place.command(line);
+        command.env("LD_PRELOAD", &library).env("KILL_AT_OBJECT", point.to_string()).env("TMPDIR", place.path(""));
+        let ended = command.output().expect("it runs");
+        assert!(ended.status.code().is_none_or(|code| code == 0), "{ended:?}");
+        !ended.status.success() && check(*point)
+    };
+    (1..).take_while(goes_on).count()
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_after_a_killed_rollback_has_one_whole_state() {
+    let (place, time) = place_with_history(Kind::Folder);
+    let (mut states, mut finished) = (Vec::new(), 0);
+    kill_at_each_write(&place, &format!("db rollback URL --at {time} --yes"), |point| {
+        let start = place.run(&format!("protect URL {point}/ -- true"));
+        assert!(start.status == 0 && !start.stderr.contains("rollback_unfinished"), "{point}: {}", start.stderr);
+        states.push(state(&place, &point.to_string()));
+        if start.stderr.contains("finishing the interrupted rollback") {
+            finished += 1;
+            let undo = start.stderr.split_once("--at ").unwrap().1.split('`').next().unwrap();
+            place.run(&format!("db restore URL undone-{point}/ --at {undo}")).ok();
+            assert_eq!(state(&place, &format!("undone-{point}")), LATER);
+        }
+        true
+    });
+    states.dedup();
+    assert_eq!(states, [LATER, EARLIER]);
+    assert!(finished > 5);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rollback_that_a_write_has_followed_is_reported_and_not_finished() {
+    let (place, time) = place_with_history(Kind::Folder);
+    kill_at_each_write(&place, &format!("db rollback URL --at {time} --yes"), |_| place.restored("URL/a.db") != "1");
+    place.sql("URL/b.db alone.db", "alone.db", &insert(3)).ok();
+    let running = place.sidecar("URL data/");
+    let status = place.run("db status --check data");
+    assert_eq!(place.restored("URL/b.db"), "1,2,3");
+    running.stop();
+    place.follow(status.fails(5, &["rollback_unfinished"]), "dismiss").ok();
+    let _running = place.sidecar("URL data/");
+    wait_for("protection", || (place.run("db status --check data").status == 0).then_some(()));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rollback_covers_changes_that_were_never_sent() {
+    for kind in [Kind::Folder, Kind::Server] {
+        let place = Place::new(kind);
+        place.sql("URL data/", "data/app.db", CREATE).ok();
+        let time = humantime::format_rfc3339_millis(SystemTime::now());
+        stock_write(&place.path("data/app.db"), &insert(2));
+        place.run(&format!("db rollback URL --at {time} --yes")).ok();
+        assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1\n");
+        place.run("db export-lost data/app.db").ok();
+        assert_eq!(stock(&place.path("data/app.lost.db"), ROWS), "1,2\n");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn killed_move_leaves_no_url_with_an_outdated_state() {
+    const MOVE: &str = "db move URL URL-2 --yes";
+    let (place, _) = place_with_history(Kind::Folder);
+    let mut still_open = 0;
+    let kills = kill_at_each_write(&place, MOVE, |point| {
+        let old = place.sql(&format!("URL old-{point}/ --timeout-s 1"), &format!("old-{point}/a.db"), &insert(3));
+        still_open += usize::from(old.status == 0);
+        let start = || place.run(&format!("protect URL-2 new-{point}/ --must-exist -- true"));
+        if start().status != 0 {
+            place.run(MOVE).ok();
+            start().ok();
+        }
+        let expected = if old.status == 0 { LATER.replacen("1,2", "1,2,3", 1) } else { LATER.to_owned() };
+        assert_eq!(state(&place, &format!("new-{point}")), expected, "{point}");
+        true
+    });
+    assert!(still_open > kills / 2 && still_open < kills, "{still_open} of {kills}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn move_that_cannot_read_a_file_leaves_the_program_running() {
+    let (place, _) = place_with_history(Kind::Folder);
+    let gated = place.gated("URL data/");
+    fs::write(chunks(&place).remove(0), noise(2, 1_100)).unwrap();
+    place.run("db move URL URL-2 --yes").fails(1, &["upload", "closed nothing"]);
+    write(&place, "data/page", "confirmed");
+    confirm(&gated);
+    gated.capture.stop();
+    // The move has left its finding for this start.
+    place.run("protect URL data/ -- true").ok();
+    place.run("db move URL URL-2 --yes").ok();
+    place.run("db restore URL-2 copy/").ok();
+    assert_eq!(read(&place, "copy/page").unwrap(), "confirmed");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn move_gets_what_was_confirmed_during_its_copy() {
+    let ((place, _), new) = (place_with_history(Kind::Folder), Place::new(Kind::Server));
+    let gated = place.gated("URL data/");
+    stock_write(&place.path("data/a2.db"), CREATE);
+    stock_write(&place.path("data/b.db"), "CREATE TABLE large AS SELECT randomblob(500000)");
+    confirm(&gated);
+    new.link.holds_uploads.store(true, SeqCst);
+    let mut command = place.command(&format!("db move URL {} --yes", new.url));
+    let moving = std::thread::spawn(move || ProcessOutput::of(&mut command, b""));
+    wait_for("the first copies", || (new.run("db verify URL/a2.db").status == 0).then_some(()));
+    stock_write(&place.path("data/a.db"), &insert(3));
+    fs::remove_file(place.path("data/a2.db")).unwrap();
+    write(&place, "data/page", "last");
+    confirm(&gated);
+    new.link.holds_uploads.store(false, SeqCst);
+    moving.join().unwrap().ok();
+    new.run("protect URL data/ -- true").ok();
+    assert_eq!(state(&new, "data"), "1,2,3 1,2 last ");
+    assert!(!new.path("data/a2.db").exists());
+}

@@ -1,0 +1,110 @@
+//! The deletions that the store has not taken yet, as during an outage. It does no I/O.
+//!
+//! A start restores every other missing file. Without these, it would keep the rows of an outage and bring back the
+//! files that the program has deleted with them.
+
+use crate::files::catalog::{Change, Cut};
+use crate::files::name::Name;
+use std::collections::BTreeMap;
+
+/// Further paths are not followed, so a start restores them.
+const PATHS_MAX: usize = 100_000;
+/// The pass of a run's first cut.
+const FIRST_PASS: u64 = 1;
+
+/// Each path has the pass that takes its last event.
+#[derive(Debug, Default)]
+pub(crate) struct Journal {
+    unexamined: BTreeMap<Name, u64>,
+    deleted: BTreeMap<Name, u64>,
+    has_lines: bool,
+}
+
+/// The line break comes first, so that a line which a crash has cut short spoils no later one.
+fn line(is_deleted: bool, name: &Name) -> String {
+    format!("\n{}", serde_json::json!([is_deleted, name.bytes()]))
+}
+
+impl Journal {
+    pub fn decode(text: &str) -> Self {
+        let mut journal = Self { has_lines: !text.is_empty(), ..Self::default() };
+        for (is_deleted, bytes) in text.lines().filter_map(|line| serde_json::from_str::<(bool, Vec<u8>)>(line).ok()) {
+            match Name::parse(&bytes) {
+                Some(name) if is_deleted => _ = journal.deleted.insert(name, FIRST_PASS),
+                Some(name) => _ = journal.deleted.remove(&name),
+                None => {}
+            }
+        }
+        journal
+    }
+
+    /// Whether the path, or a folder above it, was seen to go.
+    pub fn has(&self, name: &Name) -> bool {
+        !self.deleted.is_empty() && name.ancestors().any(|it| self.deleted.contains_key(&it))
+    }
+
+    pub fn note_event(&mut self, name: Name, pass: u64) {
+        if self.unexamined.len() + self.deleted.len() < PATHS_MAX {
+            self.unexamined.insert(name, pass);
+        }
+    }
+
+    /// The lines for the paths that have gone or returned since the last call.
+    pub fn take_lines(&mut self, is_gone: impl Fn(&Name) -> bool) -> String {
+        let mut lines = String::new();
+        for (name, pass) in std::mem::take(&mut self.unexamined) {
+            let is_deleted = is_gone(&name);
+            let before = if is_deleted { self.deleted.insert(name.clone(), pass) } else { self.deleted.remove(&name) };
+            if before.is_some() != is_deleted {
+                lines += &line(is_deleted, &name);
+            }
+        }
+        self.has_lines |= !lines.is_empty();
+        lines
+    }
+
+    /// The lines for the paths that this cut stores again. If a crash loses such a file, the start must restore it.
+    pub fn take_back(&mut self, cut: &Cut) -> String {
+        let mut lines = String::new();
+        for change in &cut.changes {
+            if let Change::Put(name, _) | Change::ForgetDeletion(name) = change
+                && let Some(pass) = self.deleted.remove(name)
+            {
+                lines += &line(false, name);
+                // It may have been deleted after this cut has read it.
+                self.unexamined.entry(name.clone()).or_insert(pass);
+            }
+        }
+        lines
+    }
+
+    /// Forgets what the store has. Returns whether all the lines so far have just become obsolete.
+    pub fn forget(&mut self, is_stored: impl Fn(u64) -> bool) -> bool {
+        self.unexamined.retain(|_, pass| !is_stored(*pass));
+        if !self.deleted.values().all(|pass| is_stored(*pass)) {
+            return false;
+        }
+        self.deleted.clear();
+        std::mem::take(&mut self.has_lines)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn journal_of_version_1_is_written_and_read() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/deleted-1.jsonl"));
+        let [gone, back, below] = ["a", "b", "a/c"].map(|name| Name::parse(name.as_bytes()).unwrap());
+        let mut journal = Journal::default();
+        journal.note_event(gone.clone(), 1);
+        journal.note_event(back.clone(), 1);
+        let mut text = journal.take_lines(|_| true);
+        journal.note_event(back.clone(), 2);
+        text += &journal.take_lines(|_| false);
+        assert_eq!(text, golden.trim_end());
+        let torn = Journal::decode(&format!("{text}\n[true,[98"));
+        assert_eq!([&gone, &back, &below].map(|name| torn.has(name)), [true, false, true]);
+    }
+}

@@ -1,0 +1,87 @@
+//! A start during an outage. The program runs on what is here, and the files are compared afterwards.
+
+use super::Opening;
+use crate::error::{Error, Result};
+use crate::files::local::disk::Scan;
+use crate::files::local::plan::Origin;
+use crate::files::name::Name;
+use crate::files::store::reader::Replay;
+use crate::files::system::show_time;
+use highwater_base::Lock as _;
+use std::collections::BTreeSet;
+
+impl Opening {
+    /// A torn file would otherwise be served, and then replace its confirmed version.
+    pub(super) fn require_intact_files(&self) -> Result<()> {
+        let folder = self.folder.locked();
+        let last = folder.record.as_ref().and_then(|record| folder.last_run(record.incarnation, &self.mounts()));
+        if last.is_none_or(|last| last.is_same_folder && (last.is_same_boot || last.closed_ms.is_some())) {
+            return Ok(());
+        }
+        let (root, url) = (self.barrier.disk.root.display(), &self.url);
+        Err(Error::Unavailable(format!(
+            "unavailable: {root} was copied or has lost power, so its files must be compared with {url}, which does not respond"
+        )))
+    }
+
+    /// Notes what is here, for the comparison after the outage.
+    pub(super) fn begin_late(&mut self, databases: &BTreeSet<Name>) -> Result<()> {
+        let disk = &self.barrier.disk;
+        let scan = disk.scan(databases)?;
+        // Programs replace a missing key silently. Only an orderly end leaves an index that can show one.
+        let was_closed = self.folder.locked().record.as_ref().is_some_and(|record| record.closed_ms.is_some());
+        if was_closed && scan.paths.len() < self.index.len() {
+            let (root, url) = (disk.root.display(), &self.url);
+            return Err(Error::Unavailable(format!(
+                "unavailable: {root} lacks files that only {url} has, and that does not respond"
+            )));
+        }
+        log!("warning: no file is restored, and none is protected, until {} responds", self.url);
+        self.scan = Some(scan);
+        let mut folder = self.folder.locked();
+        if was_closed {
+            folder.record.get_or_insert_default().closed_ms = None;
+            folder.save(true)?;
+        }
+        Ok(())
+    }
+
+    pub(in crate::files) fn is_late(&self) -> bool {
+        self.scan.is_some()
+    }
+
+    /// The claim of a start in an outage. The program is running, so it changes no file, and fences no later writer.
+    pub(in crate::files) fn claim_late(&mut self) -> Result<()> {
+        self.load()?;
+        if matches!(self.origin, Origin::Outdated | Origin::Unknown) {
+            return Err(Error::TakenOver);
+        }
+        self.resume_journal(false);
+        self.claim_after(Some(self.replay.as_ref().map_or(0, |replay| replay.decoded)))?;
+        let Replay { catalog, .. } = self.replay.as_ref().expect("the catalog is claimed");
+        let Scan { paths, .. } = self.scan.take().unwrap_or_default();
+        let missing =
+            catalog.entries.keys().filter(|name| !paths.contains_key(name) && !self.barrier.disk.ignores(name));
+        let (deleted, missing): (Vec<_>, Vec<_>) = missing.partition(|name| self.barrier.journal.locked().has(name));
+        for name in deleted {
+            self.reconciled.add_deleted(name);
+        }
+        let missing = Vec::from_iter(missing.into_iter().map(Name::to_string));
+        if !missing.is_empty() {
+            log!(
+                "warning: the program was started without these stored files: {}. The next start restores them. If it has \
+                 replaced one, `highwater db restore` with --at {} has the earlier version",
+                crate::tree::names(&missing),
+                show_time(catalog.time_ms)
+            );
+        }
+        for (name, stat) in paths {
+            if catalog.entries.get(&name).is_some_and(|entry| self.index.holds(&name, &stat.stamp, entry)) {
+                self.reconciled.known.insert(&name, &stat);
+            } else {
+                self.reconciled.add_unstored(&name, &stat);
+            }
+        }
+        self.record_run(true)
+    }
+}

@@ -1,0 +1,102 @@
+//! What a start says about the files. Its first advice always keeps everything.
+
+use super::Opening;
+use crate::error::{Error, Result};
+use crate::files::catalog::{Catalog, Change};
+use crate::files::entry::Kind;
+use crate::files::local::plan::{Action, Finding, Origin};
+use crate::files::name::Name;
+use crate::files::reconcile::{Plan, Reconciled, list};
+use crate::files::system::show_time;
+use highwater_sqlite::capture::{key_flag, quoted};
+use std::collections::BTreeSet;
+
+impl Opening {
+    /// Fails if the directory may be another application's.
+    pub(super) fn require_no_conflict(&self, plan: &Plan) -> Result<()> {
+        let Some((first, all)) = plan.with(Action::Refuse).next().zip(list(plan.with(Action::Refuse))) else {
+            return Ok(());
+        };
+        Err(Error::Other(format!(
+            "not_empty: {} has files that differ from the stored ones, and nothing shows which are newer: {all}. To keep \
+             both versions and restore the rest, exclude each, as with --exclude {}. To get the stored ones, move these \
+             away. To make this directory the stored one, start once with --adopt, which DELETES there the {} path(s) \
+             that are missing here",
+            self.barrier.disk.root.display(),
+            quoted(format!("/{first}")),
+            plan.with(Action::Restore).count()
+        )))
+    }
+
+    /// For a disk that cannot repair the catalog. A start there would fence the one that can.
+    pub(super) fn refuse_damage(&self, error: &Error) -> Error {
+        Error::Other(format!(
+            "{error}. To lose nothing, let the machine that wrote last repair it first. `highwater db restore {} intact/{}` \
+             gives all that is intact, and changes nothing. To go on with only that, start once with --adopt in an empty \
+             directory",
+            quoted(&self.url),
+            key_flag(&self.url)
+        ))
+    }
+
+    /// Names whatever makes the directory differ from both its disk and its stored state. `databases` were missing.
+    pub(super) fn explain(&self, plan: &Plan, catalog: &Catalog, databases: &BTreeSet<Name>) {
+        let root = self.barrier.disk.root.display();
+        let mut missing = Vec::from_iter(plan.with(Action::Restore).filter(|name| catalog.entries.contains_key(name)));
+        missing.sort_by_key(|name| catalog.entries[name].content.kind() == Kind::Directory);
+        match list(databases.iter().chain(missing)) {
+            Some(names) if self.origin.wrote_last() => log!(
+                "warning: these stored paths were missing in {root}, and are restored: {names}. To delete one for good, \
+                 delete it while `protect` runs, as with the command `rm` in place of the program"
+            ),
+            Some(names) if self.is_older_copy => log!("{root} is older than the stored directory, and gets {names}"),
+            _ => {}
+        }
+        let mut changed = Vec::from_iter(plan.with(Action::Upload));
+        changed.retain(|name| plan.survey.findings.get(name) == Some(&Finding::OtherContents));
+        let (url, key) = (quoted(&self.url), key_flag(&self.url));
+        let before = show_time(self.began_ms.max(catalog.time_ms));
+        if self.origin == Origin::Adopted {
+            let databases = self.reconciled.changes.iter().filter(|it| matches!(it, Change::DeleteDatabase(..)));
+            let (deleted, replaced) = (plan.with(Action::RecordDeletion).count() + databases.count(), changed.len());
+            log!(
+                "--adopt deletes {deleted} stored path(s), and replaces {replaced}. Within the retention window, \
+                 `highwater db rollback {url} --at {before}{key}` undoes that"
+            );
+            return;
+        }
+        changed.retain(|name| {
+            plan.survey.scan.paths[name].attributes.modified_ns < catalog.entries[name].attributes.modified_ns
+        });
+        if let Some(names) = list(changed) {
+            log!(
+                "warning: these files are older than their stored versions, as in an unpacked backup, and replace them \
+                 beside newer rows and files: {names}. `highwater db restore {url} newer/ --at {before}{key}` gives the \
+                 stored ones"
+            );
+        }
+    }
+
+    /// Says what the start did, and what the gate does not cover.
+    pub fn announce(&self) {
+        let Reconciled { known, unstored, restored, .. } = &self.reconciled;
+        let (root, count) = (self.barrier.disk.root.display(), known.paths().len());
+        if !self.is_late() {
+            log!("{root}: protecting {count} other path(s): restored {restored}, uploading {}", unstored.len());
+        }
+        let logs = Vec::from_iter(self.config.logs.iter().filter(|it| !it.is_empty()).map(String::as_str)).join(", ");
+        let mut exceptions = Vec::new();
+        if !logs.is_empty() {
+            let writes = if self.config.has_default_logs() { "text appended" } else { "writes" };
+            exceptions.push(format!("{writes} to {logs} (--files-log)"));
+        }
+        if let Some(bytes) = self.config.wait_bytes {
+            let size =
+                if bytes.is_multiple_of(1 << 20) { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") };
+            exceptions.push(format!("files above {size} (--files-wait)"));
+        }
+        if !exceptions.is_empty() {
+            log!("no response or commit waits for {}; those upload in the background", exceptions.join(" or "));
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Takes a directory's files back to an earlier time.
+
+use super::{Stored, parse_all};
+use crate::error::Error;
+use crate::files::catalog::{Change, Cut};
+use crate::files::entry::Kind;
+use crate::files::name::Name;
+use crate::files::store::writer::Writer;
+use crate::files::system::{now_ms, random};
+use std::collections::BTreeSet;
+
+/// A rollback claims with an ID up to this one. A start's has 64 random bits.
+const ROLLBACK_ID_MAX: u64 = u32::MAX as u64;
+
+impl Stored {
+    /// Whether no start has claimed the files since a rollback did.
+    #[must_use]
+    pub fn is_held_by_rollback(&self) -> bool {
+        self.catalog.claim.writer <= ROLLBACK_ID_MAX
+    }
+
+    /// What takes this state back to `past`. The databases that were `created_later` count as deleted.
+    fn changes_back_to(&self, past: &Self, created_later: &[&str]) -> Vec<Change> {
+        let (now, past) = (&self.catalog, &past.catalog);
+        // A file that was pending then stays, because only a later version has its contents.
+        let removed = now.entries.keys().chain(&now.pending).filter(|name| !past.has(name));
+        let mut changes = Vec::from_iter(BTreeSet::from_iter(removed).into_iter().cloned().map(Change::Remove));
+        for (name, entry) in &past.entries {
+            if now.entries.get(name) != Some(entry) || (now.pending.contains(name) && !past.pending.contains(name)) {
+                changes.push(Change::Put(name.clone(), entry.clone()));
+            }
+        }
+        let mut deleted = parse_all(created_later);
+        deleted.extend(past.deleted_databases.keys().cloned());
+        changes.extend(
+            now.deleted_databases.keys().filter(|it| !deleted.contains(it)).cloned().map(Change::ForgetDeletion),
+        );
+        deleted.retain(|name| !now.deleted_databases.contains_key(name));
+        changes.extend(deleted.into_iter().map(|name| Change::DeleteDatabase(name, now_ms())));
+        changes
+    }
+
+    /// How many paths a rollback to `past` would change.
+    #[must_use]
+    pub fn count_changes(&self, past: &Self, created_later: &[&str]) -> usize {
+        self.changes_back_to(past, created_later).len()
+    }
+
+    /// Fences the writer.
+    pub fn take_over(&self) -> Result<Takeover, Error> {
+        let writer = Writer::claim(self.store.clone(), random() & ROLLBACK_ID_MAX, self.catalog.claim, None)?;
+        let current = self.with_catalog(self.store.load()?.catalog);
+        Ok(Takeover { writer, current })
+    }
+}
+
+/// The right to change a catalog whose program is fenced.
+pub struct Takeover {
+    writer: Writer,
+    current: Stored,
+}
+
+impl Takeover {
+    /// The time of the writer's last change.
+    #[must_use]
+    pub fn last_time_ms(&self) -> u64 {
+        self.current.catalog.time_ms
+    }
+
+    /// Brings back the paths that were deleted since that time, and returns how many. It precedes the rollback of the
+    /// databases, so that an interruption leaves no row without its file.
+    pub fn bring_back_deleted(&mut self, time_ms: u64, created_later: &[&str]) -> Result<usize, Error> {
+        let Some((past, _)) = self.current.at(time_ms)? else { return Ok(0) };
+        let (now, databases) = (&self.current.catalog, parse_all(created_later));
+        let is_taken = |name: Name| {
+            now.entries.get(&name).is_some_and(|entry| entry.content.kind() != Kind::Directory)
+                || name.belongs_to(|it| databases.contains(it))
+        };
+        let deleted =
+            past.catalog.entries.into_iter().filter(|(name, _)| !now.has(name) && !name.ancestors().any(is_taken));
+        let cut = Cut::at(now_ms(), deleted.map(|(name, entry)| Change::Put(name, entry)).collect());
+        if !cut.changes.is_empty() {
+            self.writer.append(std::slice::from_ref(&cut))?;
+            self.current.catalog.apply(&cut);
+        }
+        Ok(cut.changes.len())
+    }
+
+    /// Records the files of that time as the next cut, so that it can be undone. Returns how many paths have changed.
+    pub fn roll_back(self, time_ms: u64, created_later: &[&str]) -> Result<usize, Error> {
+        // Read again, because the writer may have collected that state before it was fenced.
+        let Some((past, _)) = self.current.at(time_ms)? else { return Ok(0) };
+        let mut changes = self.current.changes_back_to(&past, created_later);
+        let count = changes.len();
+        // A version that was torn or outdated then must not pass for a good one now.
+        let has_later_version = |name| !past.catalog.entries.contains_key(name) && self.current.catalog.has(name);
+        let marks = Vec::from_iter(past.catalog.marks());
+        changes.push(Change::DismissLosses);
+        changes
+            .extend(marks.iter().filter(|it| !matches!(it, Change::Pending(name) if has_later_version(name))).cloned());
+        self.writer.append(&[Cut::at(now_ms(), changes)])?;
+        Ok(count)
+    }
+}

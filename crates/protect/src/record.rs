@@ -1,0 +1,86 @@
+//! What a directory's record says of the whole: its members, an unfinished operation, and damage that was found.
+//!
+//! The record adds warnings and repairs. Data is restored without it.
+
+use crate::error::{Error, Result};
+use crate::names::stream_url;
+use crate::ownership::{record_at, urls_above};
+use highwater_client::code::Code;
+use highwater_sqlite::capture::{Condition, Findings, Options, WriterRecord, key_flag, quoted};
+use std::time::{Duration, UNIX_EPOCH};
+
+/// The member that stands for the catalog of the other files.
+pub const FILES: &str = "";
+
+/// The record at `url`. It is empty if it is damaged, or the key may not read it.
+/// # Errors
+/// The server or the bucket is unavailable.
+pub fn read(url: &str, options: &Options) -> std::result::Result<WriterRecord, Error> {
+    let read = record_at(url, options).and_then(|stream| Ok(stream.read()?));
+    read.or_else(|error| if error.is_outage() { Err(error) } else { Ok(WriterRecord::default()) })
+}
+
+/// Says that a member is lost, and what can be done.
+#[must_use]
+pub fn describe_loss(url: &str, member: &str) -> String {
+    let what = if member == FILES { "its other files" } else { member };
+    format!(
+        "{url} has lost all of {what}, as after an expiry rule or a deletion. Restore that at the provider, or start on a \
+         machine that still has it. `highwater db dismiss {}{}` accepts the loss",
+        quoted(url),
+        key_flag(url)
+    )
+}
+
+/// Why the stored directory is a mix of two states, if it is.
+#[must_use]
+pub fn unfinished_rollback(url: &str, record: &WriterRecord) -> Option<Condition> {
+    let rollback = record.rollback.as_ref().filter(|rollback| !rollback.finished)?;
+    let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(rollback.at_ms));
+    let target = format!("{}{}", quoted(url), key_flag(url));
+    let text = format!(
+        "a rollback was interrupted, so only a part of the directory may have gone back. To keep it as it is, run \
+         `highwater db dismiss {target}`. To finish it, which also undoes any later write, run `highwater db rollback \
+         {target} --at {time}`"
+    );
+    Some(Condition::coded(Code::RollbackUnfinished, text))
+}
+
+/// Why the copies at `url` may be outdated, if they may.
+#[must_use]
+pub fn unfinished_move(url: &str, record: &WriterRecord) -> Option<String> {
+    let from = record.moving_from.as_ref()?;
+    Some(format!(
+        "the move from {from} to {url} has not finished, so data may be missing here. Repeat the interrupted `highwater db move`"
+    ))
+}
+
+/// Hands damage to the writer of the directory at `url`, and says what follows.
+pub fn report_damage(url: &str, options: &Options, add: impl Fn(&mut Findings)) {
+    let once = Options { timeout: Duration::ZERO, ..options.clone() };
+    let edit = |record: &mut WriterRecord| add(record.damage.get_or_insert_default());
+    let is_recorded = record_at(url, &once).is_ok_and(|stream| stream.update(edit).is_ok());
+    if is_recorded {
+        log!("the machine that wrote last repairs this from its disk, within about a minute or at its next start");
+    } else {
+        log!("to repair this, give `db verify` the directory's path on the machine that wrote last");
+    }
+}
+
+/// The URL of the directory that has the database at `url` as a member, and its path there.
+#[must_use]
+pub fn directory_of<'a>(url: &'a str, options: &Options) -> Option<(&'a str, String)> {
+    urls_above(url).find_map(|above| {
+        let members = read(above, options).ok()?.members;
+        Some((above, members.into_iter().find(|member| stream_url(above, member) == url)?))
+    })
+}
+
+/// Records that a database's stream was deleted on purpose.
+/// # Errors
+/// The record may not have been changed.
+pub fn remove_member(url: &str, options: &Options) -> Result<()> {
+    let Some((directory, member)) = directory_of(url, options) else { return Ok(()) };
+    record_at(directory, options)?.update(|record| _ = record.members.remove(&member))?;
+    Ok(())
+}

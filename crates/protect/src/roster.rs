@@ -1,0 +1,97 @@
+//! Keeps the members in a directory's record current during a run, and acts on what commands have added to it.
+
+use crate::files::{Running, request_repair};
+use crate::inventory::DirectoryRecord;
+use crate::member::Registry;
+use crate::ownership::Ownership;
+use crate::record::{FILES, unfinished_rollback};
+use highwater_base::Lock as _;
+use highwater_disk::OsDisk;
+use highwater_sqlite::capture::{Findings, WriterRecord, mirror_of};
+use highwater_sqlite::snapshot;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// How often the record is read although the members have not changed.
+const READ_INTERVAL: Duration = Duration::from_secs(60);
+
+pub(crate) struct Roster {
+    ownership: Arc<Ownership>,
+    registry: Arc<Registry>,
+    /// The members that this run answers for. A lost one is not among them, so its name stays in the record.
+    recorded: BTreeSet<String>,
+    /// `None` if the next turn must read the record.
+    read_at: Option<Instant>,
+}
+
+impl Roster {
+    pub fn new(ownership: Arc<Ownership>, registry: Arc<Registry>, recorded: BTreeSet<String>) -> Self {
+        Self { ownership, registry, recorded, read_at: None }
+    }
+
+    pub fn is_read_due(&self) -> bool {
+        self.read_at.is_none_or(|at| at.elapsed() >= READ_INTERVAL)
+    }
+
+    /// Without `must_read`, it makes a request only if the members have changed.
+    pub fn update(&mut self, files: Option<&Running>, must_read: bool) {
+        let mut databases = self.registry.databases.locked().clone();
+        databases.retain(|it| it.name.is_in_directory() && it.capture.acknowledged_commit() > 0);
+        let mut members = BTreeSet::from_iter(databases.iter().map(|database| database.name.relative.clone()));
+        if files.is_some_and(|files| files.barrier().writer.get().is_some()) {
+            members.insert(FILES.to_owned());
+        }
+        if members == self.recorded && !must_read {
+            return;
+        }
+        let updated = self.ownership.update_record(Duration::ZERO, |record| {
+            // Without a host, the record has been deleted together with its directory.
+            if record.host.is_some() {
+                record.members = &(&record.members | &(&members - &self.recorded)) - &(&self.recorded - &members);
+            }
+        });
+        match updated {
+            Err(error) if error.is_outage() => return,
+            // A key may allow only the databases' own streams.
+            Err(_) => self.read_at = Some(Instant::now()),
+            Ok(record) => self.follow(&record, files),
+        }
+        self.recorded = members;
+    }
+
+    /// Acts on a record that has just been read.
+    pub fn follow(&mut self, record: &WriterRecord, files: Option<&Running>) {
+        self.read_at = Some(Instant::now());
+        let unfinished = unfinished_rollback(&self.ownership.url, record);
+        let before = std::mem::replace(&mut *self.registry.unfinished.locked(), unfinished.clone());
+        if before != unfinished {
+            for database in self.registry.databases.locked().clone() {
+                DirectoryRecord::set_condition(&database.name.file, unfinished.as_ref());
+            }
+            if let Some(condition) = &unfinished {
+                log!("warning: not protected: {}", condition.message);
+            }
+            if let Some(files) = files {
+                files.show_unfinished(unfinished);
+            }
+        }
+        let Some(findings) = &record.damage else { return };
+        // The findings leave the record only once they are on this disk. After a failure, the next read tries again.
+        let is_taken = self.request_repairs(findings, files).is_ok();
+        if is_taken {
+            drop(self.ownership.update_record(Duration::ZERO, |now| _ = now.damage.take_if(|it| it == findings)));
+        }
+    }
+
+    fn request_repairs(&self, findings: &Findings, files: Option<&Running>) -> std::io::Result<()> {
+        let mut databases = self.registry.databases.locked().clone();
+        databases.retain(|database| findings.databases.contains(&database.name.relative));
+        for mirror in databases.iter().filter_map(|database| mirror_of(&database.name.file)) {
+            snapshot::request_repair(&OsDisk::default(), &mirror)?;
+        }
+        files
+            .zip(findings.chunks.as_ref())
+            .map_or(Ok(()), |(files, chunks)| request_repair(&files.barrier().disk.root, chunks))
+    }
+}

@@ -10,21 +10,36 @@ use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identity {
-    mount: u64,
+    mount: Mount,
     inode: u64,
 }
 
-/// Unlike a device number, it also tells a bind mount from the directory beneath it. `None` before Linux 5.8.
+/// Source: statx(2). Since Linux 6.8, a mount has such an ID, which is higher than that of every earlier one.
 #[cfg(target_os = "linux")]
-fn mount_id(directory: &Path) -> Option<u64> {
-    use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
-    let found = statx(CWD, directory, AtFlags::empty(), StatxFlags::MNT_ID).ok()?;
-    (found.stx_mask & StatxFlags::MNT_ID.bits() != 0).then_some(found.stx_mnt_id)
+const STATX_MNT_ID_UNIQUE: u32 = 0x4000;
+
+/// What tells two mounts apart, as far as the system says.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct Mount {
+    number: u64,
+    is_ordered: bool,
 }
 
-#[cfg(not(target_os = "linux"))]
-fn mount_id(_directory: &Path) -> Option<u64> {
-    None
+impl Mount {
+    /// Unlike a device number, an ID also tells a bind mount from the directory beneath it.
+    #[cfg(target_os = "linux")]
+    fn id_of(directory: &Path) -> Option<Self> {
+        use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
+        let wanted = StatxFlags::MNT_ID | StatxFlags::from_bits_retain(STATX_MNT_ID_UNIQUE);
+        let found = statx(CWD, directory, AtFlags::empty(), wanted).ok()?;
+        let is_ordered = found.stx_mask & STATX_MNT_ID_UNIQUE != 0;
+        (found.stx_mask & wanted.bits() != 0).then_some(Self { number: found.stx_mnt_id, is_ordered })
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn id_of(_directory: &Path) -> Option<Self> {
+        None
+    }
 }
 
 /// The directories on the way to every object that was requested.
@@ -39,12 +54,19 @@ impl SeenDirectories {
     pub(crate) fn check(&mut self, path: &Path) -> io::Result<()> {
         let mut parent_mount = None;
         for directory in Vec::from_iter(path.ancestors()).into_iter().rev() {
+            // A link hides the mount points on the way to its target.
+            if directory.is_symlink()
+                && let Ok(target) = directory.canonicalize()
+            {
+                self.check(&target)?;
+            }
             let before = self.0.get(directory).copied();
             let was_mount_point = before.is_some_and(|before| Some(before.mount) != parent_mount);
             let now = match directory.metadata() {
-                Ok(found) if found.is_dir() => {
-                    Identity { mount: mount_id(directory).unwrap_or(found.dev()), inode: found.ino() }
-                }
+                Ok(found) if found.is_dir() => Identity {
+                    mount: Mount::id_of(directory).unwrap_or(Mount { number: found.dev(), is_ordered: false }),
+                    inode: found.ino(),
+                },
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     // An automounter removes the mount point too.
                     if was_mount_point {
@@ -57,7 +79,8 @@ impl SeenDirectories {
                 _ => return Ok(()),
             };
             // The mount may have hidden an older copy of the bucket, which has the same directories.
-            if was_mount_point && Some(now.mount) == parent_mount {
+            let is_earlier = now.mount.is_ordered && before.is_some_and(|it| now.mount.number < it.mount.number);
+            if was_mount_point && (is_earlier || Some(now.mount) == parent_mount) {
                 return Err(unmounted(directory));
             }
             if before != Some(now) {
@@ -130,7 +153,7 @@ mod tests {
             let root = tempfile::tempdir().unwrap();
             let (mut seen, chunks) = seen_bucket(root.path());
             let mount = root.path().join("mount");
-            seen.0.get_mut(&mount).unwrap().mount += u64::from(was_mount_point);
+            seen.0.get_mut(&mount).unwrap().mount.number += u64::from(was_mount_point);
             fs::rename(&mount, root.path().join("disk")).unwrap();
             assert_eq!(seen.check(&chunks).is_err(), was_mount_point);
             // An older copy lies beneath the mount.

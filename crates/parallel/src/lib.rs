@@ -43,22 +43,6 @@ pub fn spawn_with<T: Send + 'static, R: Send + 'static>(
     }
 }
 
-/// Fails if no further thread can be started. Call this before a library that would panic instead, as Tokio does.
-/// # Errors
-/// The process has reached its limit on tasks or on memory.
-pub fn require_spare_thread() -> std::io::Result<()> {
-    // The kernel may count a thread for a moment after its join. With two, the first has left by then.
-    let release = Mutex::new(());
-    std::thread::scope(|scope| {
-        let held = release.locked();
-        let first = Builder::new().spawn_scoped(scope, || drop(release.locked()))?;
-        let second = Builder::new().spawn_scoped(scope, || drop(first.join()))?;
-        drop(held);
-        drop(second.join());
-        Ok(())
-    })
-}
-
 /// A list of jobs, and the limits under which they run.
 pub struct Jobs<T> {
     /// Each item, after the bytes that its job holds.

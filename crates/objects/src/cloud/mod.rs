@@ -34,6 +34,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
+use tokio::sync::oneshot;
 use transport::{Connector, Observed};
 
 /// Which setting is wrong.
@@ -51,7 +52,9 @@ pub struct CloudStore {
     options: Options,
     has_responded: AtomicBool,
     /// `None` only during drop.
-    runtime: Option<Runtime>,
+    runtime: Option<Arc<Runtime>>,
+    /// Ends the runtime's thread.
+    _until_dropped: oneshot::Sender<()>,
 }
 
 impl CloudStore {
@@ -86,12 +89,10 @@ impl CloudStore {
             Scheme::Azure => azure::connect(setup)?,
             Scheme::File => bail!("a directory is not a provider's bucket"),
         };
-        let runtime = if highwater_parallel::require_spare_thread().is_ok() {
-            Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build()
-        } else {
-            // The callers then drive the connections while they wait.
-            Builder::new_current_thread().enable_all().build()
-        };
+        let runtime = Arc::new(Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?);
+        let (driven, (_until_dropped, dropped)) = (runtime.clone(), oneshot::channel());
+        // Tokio would panic if it could not start a worker. Without this thread, callers drive their own connections.
+        drop(std::thread::Builder::new().name("s3".into()).spawn(move || driven.block_on(dropped)));
         Ok(Self {
             provider,
             prefix: location.path.trim_matches('/').to_owned(),
@@ -99,7 +100,8 @@ impl CloudStore {
             observed,
             options,
             has_responded: AtomicBool::new(false),
-            runtime: Some(runtime.context("cannot start the runtime")?),
+            runtime: Some(runtime),
+            _until_dropped,
         })
     }
 
@@ -117,7 +119,7 @@ impl CloudStore {
 impl Drop for CloudStore {
     fn drop(&mut self) {
         // This may run in an async task, which must not block on a runtime's shutdown.
-        if let Some(runtime) = self.runtime.take() {
+        if let Some(runtime) = self.runtime.take().and_then(Arc::into_inner) {
             runtime.shutdown_background();
         }
     }

@@ -16,6 +16,7 @@ use highwater_base::Lock as _;
 use holds::Holds;
 use socket::{Listener, Reserved};
 use std::io::ErrorKind;
+use std::panic;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -82,8 +83,7 @@ impl Gates {
             .thread_keep_alive(Duration::MAX)
             .build()?;
         // Tokio panics if it has no thread for a wait and cannot start one. With one that stays, it queues the wait.
-        highwater_parallel::require_spare_thread().map_err(Error::no_thread)?;
-        drop(runtime.spawn_blocking(|| ()));
+        start_waiter(&runtime)?;
         let entered = runtime.enter();
         let holds = Arc::new(Holds::start(captures, waits, self.timeout, self.max_wait));
         for gate in &self.gates {
@@ -92,7 +92,8 @@ impl Gates {
         drop(entered);
         std::thread::Builder::new()
             .name("gate".into())
-            .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
+            .spawn(move || runtime.block_on(std::future::pending::<()>()))
+            .map_err(Error::no_thread)?;
         Ok(())
     }
 
@@ -208,4 +209,13 @@ impl Drop for Responding<'_> {
             self.0.drained.notify_all();
         }
     }
+}
+
+/// Tokio reports a failure only by a panic, which becomes an error here and is not printed.
+fn start_waiter(runtime: &tokio::runtime::Runtime) -> Result<()> {
+    let print = panic::take_hook();
+    panic::set_hook(Box::new(|_| ()));
+    let started = panic::catch_unwind(panic::AssertUnwindSafe(|| drop(runtime.spawn_blocking(|| ()))));
+    panic::set_hook(print);
+    started.map_err(|_| Error::no_thread(rustix::io::Errno::AGAIN.into()))
 }

@@ -458,8 +458,9 @@ fn prefetched(
     mut fetch: impl FnMut() -> Result<(Bytes, bool), StreamError> + Send,
     mut apply: impl FnMut(&[u8]) -> Result<bool, StreamError>,
 ) -> Result<(), StreamError> {
-    std::thread::scope(|scope| {
+    let threaded = std::thread::scope(|scope| {
         let (sender, responses) = sync_channel(0);
+        let fetch = &mut fetch;
         let fetch_all = move || loop {
             let response = fetch();
             let last = !matches!(response, Ok((_, false)));
@@ -467,14 +468,24 @@ fn prefetched(
                 return;
             }
         };
-        std::thread::Builder::new().spawn_scoped(scope, fetch_all).map_err(BindError::Io)?;
-        for response in responses {
-            if apply(&response?.0)? {
-                break;
-            }
+        std::thread::Builder::new().spawn_scoped(scope, fetch_all).ok()?;
+        Some(apply_all(responses, &mut apply))
+    });
+    threaded.unwrap_or_else(|| apply_all(std::iter::repeat_with(fetch), apply))
+}
+
+fn apply_all(
+    responses: impl IntoIterator<Item = Result<(Bytes, bool), StreamError>>,
+    mut apply: impl FnMut(&[u8]) -> Result<bool, StreamError>,
+) -> Result<(), StreamError> {
+    for response in responses {
+        let (bytes, is_last) = response?;
+        let is_done = apply(&bytes)?;
+        if is_done || is_last {
+            break;
         }
-        Ok(())
-    })
+    }
+    Ok(())
 }
 
 fn is_interruption(error: &StreamError) -> bool {

@@ -218,7 +218,11 @@ impl Worker {
         let mut queue = lock(&self.shared.queue);
         let outlasts_refusals = self.context.setup.as_ref().is_some_and(|setup| setup.outlasts_refusals);
         queue.has_lost_folder = self.context.root().is_some() && is_interference(&error);
-        let may_pass = is_temporary(&error) || (outlasts_refusals && error.class() == Class::Denied);
+        // The other databases of a directory wait out a refusal, so a new one must not stop the program for it.
+        let is_refused_member =
+            self.context.root().is_some() && matches!(error.class(), Class::Denied | Class::Blocked);
+        let may_pass =
+            is_temporary(&error) || is_refused_member || (outlasts_refusals && error.class() == Class::Denied);
         let is_temporary = may_pass && !queue.has_lost_folder;
         queue.step(Input::Done(Outcome::Failed { is_temporary }));
         if queue.machine.is_stopped() {

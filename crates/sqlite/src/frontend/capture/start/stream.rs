@@ -14,6 +14,7 @@ use crate::remote::handover::{self, CaughtUp, PrepareOptions, Prepared};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::retry::Deadline;
+use crate::remote::replicator::threads::Pool;
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
 use highwater_client::code::{Class, Coded as _};
 use std::time::{Duration, Instant};
@@ -186,6 +187,7 @@ pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> b
     {
         // The replicator drops the request if it finds that the stream already has the pending commits.
         mirror.replication.push();
+        Pool::shared().help_if_starved();
     }
     engine.stop_reason().is_none()
 }

@@ -26,7 +26,7 @@ const HANDOVER_POLL: Duration = Duration::from_secs(2);
 pub(crate) struct View {
     pub asleep: usize,
     pub failure: Option<Error>,
-    /// The first path of the directory that may take commits and is not replicated, or else an unfinished rollback.
+    /// The first path of the directory that may take commits and is not replicated, or else what its record reports.
     pub gap: Option<Condition>,
     pub has_ended: bool,
 }
@@ -109,7 +109,11 @@ impl Captures {
         *self.view.locked() = View {
             asleep: driver.machine.count_asleep(),
             failure: driver.machine.failure().cloned(),
-            gap: gap.map(|(path, reason)| verdict::of_gap(path, reason)).or(self.registry.unfinished.locked().clone()),
+            gap: gap.map(|(path, reason)| verdict::of_gap(path, reason)).or(self
+                .registry
+                .whole_condition
+                .locked()
+                .clone()),
             has_ended: driver.machine.has_ended(),
         };
         decision

@@ -145,7 +145,7 @@ pub(crate) struct Registry {
     pub renames: Renames,
     pub rotations: Rotations,
     /// Why the directory as a whole is not protected.
-    pub unfinished: Mutex<Option<Condition>>,
+    pub whole_condition: Mutex<Option<Condition>>,
 }
 
 /// One name's view of the [`Rotations`].
@@ -224,7 +224,7 @@ impl Launcher {
                     self.registry.rotations.note_move(old, &name.relative);
                 }
                 DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, old_names);
-                if let Some(condition) = &*self.registry.unfinished.locked() {
+                if let Some(condition) = &*self.registry.whole_condition.locked() {
                     DirectoryRecord::set_condition(&name.file, Some(condition));
                 }
             }

@@ -7,6 +7,7 @@ use crate::names::stream_url;
 use crate::ownership::{record_at, urls_above};
 use highwater_client::code::Code;
 use highwater_sqlite::capture::{Condition, Findings, Options, WriterRecord, key_flag, quoted};
+use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 /// The member that stands for the catalog of the other files.
@@ -25,11 +26,17 @@ pub fn read(url: &str, options: &Options) -> std::result::Result<WriterRecord, E
 pub fn describe_loss(url: &str, member: &str) -> String {
     let what = if member == FILES { "its other files" } else { member };
     format!(
-        "{url} has lost all of {what}, as after an expiry rule or a deletion. Restore that at the provider, or start on a \
-         machine that still has it. `highwater db dismiss {}{}` accepts the loss",
+        "{url} has lost all of {what}, as after an expiry rule or a deletion. Restore that at the provider, or start once \
+         with --adopt on the machine that wrote it last. `highwater db dismiss {}{}` ends this report",
         quoted(url),
         key_flag(url)
     )
+}
+
+/// Why the directory as a whole is not protected.
+pub(crate) fn condition(url: &str, record: &WriterRecord) -> Option<Condition> {
+    let loss = record.lost.first().map(|member| Condition::coded(Code::DatabaseMissing, describe_loss(url, member)));
+    unfinished_rollback(url, record).or(loss)
 }
 
 /// Why the stored directory is a mix of two states, if it is.
@@ -55,8 +62,13 @@ pub fn unfinished_move(url: &str, record: &WriterRecord) -> Option<String> {
     ))
 }
 
+/// Has the writer of the directory at `url` repair the database with this path, and says what follows.
+pub fn report_damaged_database(url: &str, member: &str, options: &Options) {
+    report_damage(url, options, |findings| _ = findings.databases.insert(member.to_owned()));
+}
+
 /// Hands damage to the writer of the directory at `url`, and says what follows.
-pub fn report_damage(url: &str, options: &Options, add: impl Fn(&mut Findings)) {
+pub(crate) fn report_damage(url: &str, options: &Options, add: impl Fn(&mut Findings)) {
     let once = Options { timeout: Duration::ZERO, ..options.clone() };
     let edit = |record: &mut WriterRecord| add(record.damage.get_or_insert_default());
     let is_recorded = record_at(url, &once).is_ok_and(|stream| stream.update(edit).is_ok());
@@ -76,11 +88,18 @@ pub fn directory_of<'a>(url: &'a str, options: &Options) -> Option<(&'a str, Str
     })
 }
 
-/// Records that a database's stream was deleted on purpose.
+/// Records that the databases at and below `url` were deleted on purpose.
 /// # Errors
-/// The record may not have been changed.
-pub fn remove_member(url: &str, options: &Options) -> Result<()> {
-    let Some((directory, member)) = directory_of(url, options) else { return Ok(()) };
-    record_at(directory, options)?.update(|record| _ = record.members.remove(&member))?;
+/// A record may not have been changed.
+pub fn remove_members(url: &str, options: &Options) -> Result<()> {
+    for above in urls_above(url) {
+        let stays = |member: &String| !Path::new(&stream_url(above, member)).starts_with(url);
+        if !read(above, options)?.members.iter().all(stays) {
+            record_at(above, options)?.update(|record| {
+                record.members.retain(stays);
+                record.lost.retain(stays);
+            })?;
+        }
+    }
     Ok(())
 }

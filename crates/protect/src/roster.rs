@@ -4,7 +4,7 @@ use crate::files::{Running, request_repair};
 use crate::inventory::DirectoryRecord;
 use crate::member::Registry;
 use crate::ownership::Ownership;
-use crate::record::{FILES, unfinished_rollback};
+use crate::record::{self, FILES};
 use highwater_base::Lock as _;
 use highwater_disk::OsDisk;
 use highwater_sqlite::capture::{Findings, WriterRecord, mirror_of};
@@ -21,7 +21,7 @@ pub(crate) struct Roster {
     registry: Arc<Registry>,
     /// The members that this run answers for. A lost one is not among them, so its name stays in the record.
     recorded: BTreeSet<String>,
-    /// `None` if the next turn must read the record.
+    /// `None` until the first turn, which finds a rollback that has begun during the start.
     read_at: Option<Instant>,
 }
 
@@ -54,26 +54,26 @@ impl Roster {
         match updated {
             Err(error) if error.is_outage() => return,
             // A key may allow only the databases' own streams.
-            Err(_) => self.read_at = Some(Instant::now()),
+            Err(_) => {}
             Ok(record) => self.follow(&record, files),
         }
         self.recorded = members;
+        self.read_at = Some(Instant::now());
     }
 
     /// Acts on a record that has just been read.
-    pub fn follow(&mut self, record: &WriterRecord, files: Option<&Running>) {
-        self.read_at = Some(Instant::now());
-        let unfinished = unfinished_rollback(&self.ownership.url, record);
-        let before = std::mem::replace(&mut *self.registry.unfinished.locked(), unfinished.clone());
-        if before != unfinished {
+    pub fn follow(&self, record: &WriterRecord, files: Option<&Running>) {
+        let condition = record::condition(&self.ownership.url, record);
+        let before = std::mem::replace(&mut *self.registry.whole_condition.locked(), condition.clone());
+        if before != condition {
             for database in self.registry.databases.locked().clone() {
-                DirectoryRecord::set_condition(&database.name.file, unfinished.as_ref());
+                DirectoryRecord::set_condition(&database.name.file, condition.as_ref());
             }
-            if let Some(condition) = &unfinished {
+            if let Some(condition) = &condition {
                 log!("warning: not protected: {}", condition.message);
             }
             if let Some(files) = files {
-                files.show_unfinished(unfinished);
+                files.show_whole_condition(condition);
             }
         }
         let Some(findings) = &record.damage else { return };

@@ -33,8 +33,8 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
         let deleted = each::run(&subject, json, &|member, page| database(&member.url, nodes.cloned(), yes, page));
         // An interrupted run may have deleted only the stream.
         let is_gone = deleted.as_ref().err().is_none_or(|error| exit::is(error, Status::NotFound));
-        if is_gone && let Err(error) = record::remove_member(subject.url.trim_end_matches('/'), &options) {
-            eprintln!("highwater: warning: its directory will report it as lost: {error}");
+        if is_gone {
+            forget_members(&subject.url, &options);
         }
         return deleted;
     }
@@ -59,6 +59,7 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
     let delete = |url: &str, page: &mut Page| database(url, nodes.cloned(), true, page);
     each::run_with_files(&subject, json, &|member, page| delete(&member.url, page), Some(&|page| delete(url, page)))?;
     holder::of(url, nodes).finish_deletions()?;
+    forget_members(url, &options);
     // Last, because they keep other applications away from the databases.
     forget_records(url, options);
     let starts =
@@ -146,6 +147,12 @@ fn from_bucket(holder: &dyn Holder, url: &str, yes: bool, page: &mut Page) -> Re
     }
     println!("{url} is deleted");
     Ok(())
+}
+
+fn forget_members(url: &str, options: &Options) {
+    if let Err(error) = record::remove_members(url.trim_end_matches('/'), options) {
+        eprintln!("highwater: warning: a directory above may report this as a loss: {error}");
+    }
 }
 
 /// A record that stays loses nothing. The next start at this URL corrects it, or says how to.

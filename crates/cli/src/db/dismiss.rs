@@ -13,7 +13,6 @@ use highwater_protect::ownership::record_at;
 use highwater_protect::{files, record};
 use highwater_sqlite::capture::{Deadline, Options};
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -38,13 +37,15 @@ fn dismiss_in_record(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
     let options = Options { nodes: nodes.cloned(), timeout: Deadline::LISTING, ..Options::default() };
     holder::of(url, nodes).contact()?;
     let before = record::read(url, &options).map_err(failure)?;
-    let lost = if before.members.is_empty() { BTreeSet::new() } else { whole::lost_members(url, &before, nodes)? };
+    let unlisted = whole::unlisted_members(url, &before, nodes)?;
+    let lost = &before.lost | &unlisted;
     let rollback = before.rollback.filter(|rollback| !rollback.finished);
     if lost.is_empty() && rollback.is_none() {
         return Ok(false);
     }
     let updated = record_at(url, &options).map_err(failure)?.update(|record| {
-        record.members.retain(|member| !lost.contains(member));
+        record.members.retain(|member| !unlisted.contains(member));
+        record.lost.retain(|member| !lost.contains(member));
         record.rollback.take_if(|it| Some(&*it) == rollback.as_ref());
     });
     updated.map_err(exit::of)?;
@@ -52,10 +53,9 @@ fn dismiss_in_record(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
         println!("{url} no longer reports its {} lost member(s)", lost.len());
     }
     if rollback.is_some() {
-        println!(
-            "{url} stays as the interrupted rollback has left it. A running `protect` notices within about a minute"
-        );
+        println!("{url} stays as the interrupted rollback has left it");
     }
+    println!("a running `protect` notices that within about a minute");
     Ok(true)
 }
 

@@ -19,7 +19,11 @@ pub(super) fn check(url: &str, stored: &BTreeSet<String>, nodes: Option<&Nodes>)
     for text in rollback.into_iter().chain(record::unfinished_move(url, &record)) {
         eprintln!("highwater: warning: {text}");
     }
-    let lost = if record.members.is_subset(stored) { BTreeSet::new() } else { lost_members(url, &record, nodes)? };
+    let lost = if record.members.is_subset(stored) {
+        record.lost
+    } else {
+        &record.lost | &unlisted_members(url, &record, nodes)?
+    };
     for member in &lost {
         eprintln!("highwater: warning: {}", record::describe_loss(url, member));
     }
@@ -27,7 +31,10 @@ pub(super) fn check(url: &str, stored: &BTreeSet<String>, nodes: Option<&Nodes>)
 }
 
 /// The listing follows the read of the record, so that a new member cannot pass for a lost one.
-pub(super) fn lost_members(url: &str, record: &WriterRecord, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
+pub(super) fn unlisted_members(url: &str, record: &WriterRecord, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
+    if record.members.is_empty() {
+        return Ok(BTreeSet::new());
+    }
     Ok(&record.members - &list::below(url, nodes.cloned())?.members())
 }
 
@@ -36,6 +43,6 @@ pub(super) fn hand_over(url: &str, error: &impl Coded, nodes: Option<&Nodes>) {
     if error.kind() == Code::Damaged
         && let Some((directory, member)) = record::directory_of(url, &options(nodes))
     {
-        record::report_damage(directory, &options(nodes), |findings| _ = findings.databases.insert(member.clone()));
+        record::report_damaged_database(directory, &member, &options(nodes));
     }
 }

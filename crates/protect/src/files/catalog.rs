@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Identifies one start of `protect`, or one command that writes.
 pub(crate) type WriterId = u64;
+/// A rollback claims with an ID up to this one. A start's has 64 random bits.
+pub(crate) const ROLLBACK_ID_MAX: WriterId = u32::MAX as u64;
 pub(crate) type HandoverId = (WriterId, u64);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -96,6 +98,12 @@ pub(crate) struct Whole {
     pub time_ms: u64,
     /// The paths that have changed since, as they were then.
     entries: BTreeMap<Name, Option<Entry>>,
+}
+
+impl Claim {
+    pub fn is_of_rollback(self) -> bool {
+        self.writer <= ROLLBACK_ID_MAX
+    }
 }
 
 impl Cut {

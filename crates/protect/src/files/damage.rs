@@ -1,9 +1,11 @@
 //! Hands what a reader has found missing or corrupt to the writer, which repairs it from its disk.
 
+use super::catalog::Catalog;
 use super::local::folder::request_repair;
 use super::store::reader::Store;
 use super::system::show_time;
-use crate::record::report_damage;
+use crate::error::Result;
+use crate::record::{self, report_damage};
 use highwater_base::Lock as _;
 use highwater_client::snapshot::ChunkId;
 use highwater_sqlite::capture::Options;
@@ -29,6 +31,13 @@ pub(super) fn hand_over(store: &Store, root: Option<&Path>, options: &Options) {
         let recorded = findings.chunks.get_or_insert_default();
         *recorded = recorded.union(&chunks).take(RECORDED_CHUNKS_MAX).cloned().collect();
     });
+}
+
+/// A damaged catalog may have lost the return of a deleted database, and must not hide it.
+pub(super) fn keep_members(catalog: &mut Catalog, url: &str, options: &Options) -> Result<()> {
+    let members = record::read(url, options)?.members;
+    catalog.deleted_databases.retain(|name, _| !members.contains(&name.to_string()));
+    Ok(())
 }
 
 /// The chunks that a request for a repair names.

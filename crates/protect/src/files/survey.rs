@@ -83,6 +83,10 @@ impl Survey {
         Ok(())
     }
 
+    pub fn has_other_contents(&self) -> bool {
+        self.findings.values().any(|finding| !matches!(finding, Finding::Same | Finding::OtherAttributes))
+    }
+
     pub fn is_directory(&self, name: &Name) -> bool {
         self.scan.paths.get(name).is_some_and(|stat| stat.kind == Kind::Directory)
     }

@@ -261,6 +261,9 @@ impl Ownership {
         record.host = Some(host_name());
         record.transfers.clone_from(&state.transfers);
         record.moving_from = None;
+        if let Some(rollback) = &mut record.rollback {
+            rollback.restarted = rollback.finished;
+        }
         record.part = state.is_part.unwrap_or(before.part);
         if state.inherited.is_none() {
             record.deployment.clone_from(&self.deployment);

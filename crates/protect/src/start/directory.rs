@@ -6,20 +6,19 @@ use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
 use crate::files::{Disk, Opening, Remembered};
-use crate::inventory::DirectoryRecord;
 use crate::member::{Database, Directory};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
-use crate::record::describe_loss;
+use crate::record::{FILES, describe_loss};
 use crate::roster::Roster;
 use crate::tree::Tree;
 use crate::tree::classify::{CAPTURE_SUFFIX, has_stream};
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{DirectoryStream, Started, WriterRecord, create_directories};
+use highwater_sqlite::capture::{DirectoryStream, Started, WriterRecord, awaits_first_upload, create_directories};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::ReadDir;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -105,6 +104,7 @@ impl DirectoryStart<'_> {
         unfinished::refuse_during_move(url, &record, start.config)?;
         let mut record = unfinished::finish_rollback(start.catalog, &directory.ownership, record)?;
         let transfers = self.transfers(&record);
+        let losses = self.find_losses(&record, &found.captured, &remembered);
         self.look_at_files(remembered, is_listed)?;
         moved::discard_mirrors(&mut found, directory, &start.config.options)?;
         vacated::resume_renames(&found.databases, is_listed.then_some(&mut record.renamed), directory, start.launcher)?;
@@ -136,7 +136,6 @@ impl DirectoryStart<'_> {
         if local.is_empty() {
             self.prepare_takeover()?;
         }
-        self.warn_of_lost_members(&record);
         // A first upload needs the server, so new databases join as if the program had just created them.
         if !is_listed && start.config.gate.max_wait.is_some() {
             self.tree.revisited.extend(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)));
@@ -146,7 +145,7 @@ impl DirectoryStart<'_> {
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {
             it.is_successor = successors.contains(&it.name.file);
-            it.is_outdated = it.name.is_in_directory() && self.files.as_ref().is_some_and(Opening::is_older_copy);
+            it.is_outdated = it.name.is_in_directory() && self.files.as_ref().is_some_and(Opening::sets_commits_aside);
         }
         let absent = BTreeSet::from_iter(files.into_iter().filter(|file| !file.exists()));
         start.start_all(planned, || if local.is_empty() { Ok(()) } else { self.prepare_takeover() })?;
@@ -164,6 +163,7 @@ impl DirectoryStart<'_> {
         let stream = DirectoryStream::new(url, &start.config.options)?;
         if is_listed {
             self.claim(&stream, &record, &displaced)?;
+            self.record_losses(&losses, &mut record);
         }
         if let Some(opening) = self.files {
             if !start.config.options.adopt {
@@ -194,20 +194,50 @@ impl DirectoryStart<'_> {
         Ok(())
     }
 
-    /// The databases that the program has created during an earlier run, and of which the URL has never heard.
+    /// The databases of which the URL has never heard.
     fn never_sent(&self, local: &BTreeSet<PathBuf>, record: &WriterRecord) -> BTreeSet<PathBuf> {
         let is_unsent = |file: &&PathBuf| {
             let name = self.tree.relative(file).to_string_lossy();
             let is_known =
                 [&self.stored, &record.members, &record.transfers].iter().any(|names| names.contains(&*name));
-            !is_known && DirectoryRecord::load(file).is_some() && !has_stream(&OsFiles::default(), file)
+            !is_known && (!has_stream(&OsFiles::default(), file) || awaits_first_upload(file))
         };
         local.iter().filter(is_unsent).cloned().collect()
     }
 
-    fn warn_of_lost_members(&self, record: &WriterRecord) {
+    /// Names the members of which nothing is stored, and returns for each whether this disk has it.
+    fn find_losses(
+        &self,
+        record: &WriterRecord,
+        captured: &BTreeSet<PathBuf>,
+        remembered: &Remembered,
+    ) -> BTreeMap<String, bool> {
+        let Directory { root, ownership, .. } = self.directory;
+        let mut losses = BTreeMap::new();
         for member in record.members.difference(&self.stored) {
-            log!("warning: {}", describe_loss(&self.directory.ownership.url, member));
+            log!("warning: {}", describe_loss(&ownership.url, member));
+            let file = root.join(member);
+            if member == FILES {
+                losses.insert(member.clone(), remembered.had_files_at(&ownership.url));
+            } else if !self.tree.is_excluded(&file) {
+                losses.insert(member.clone(), captured.contains(&file));
+            }
+        }
+        losses
+    }
+
+    /// The program may create an empty member of that name next, which would hide the loss.
+    fn record_losses(&self, losses: &BTreeMap<String, bool>, record: &mut WriterRecord) {
+        if losses.is_empty() {
+            return;
+        }
+        let edit = |record: &mut WriterRecord| {
+            record.lost.extend(losses.keys().cloned());
+            record.lost.retain(|member| losses.get(member) != Some(&true));
+        };
+        edit(record);
+        if let Err(error) = self.directory.ownership.update_record(self.start.config.options.timeout, edit) {
+            log!("warning: the loss cannot be recorded: {error}");
         }
     }
 

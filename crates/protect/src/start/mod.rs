@@ -18,12 +18,14 @@ use crate::error::{Error, Result};
 use crate::files::{Handover, Opening};
 use crate::member::{Database, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
+use crate::record::report_damaged_database;
 use crate::roster::Roster;
 use crate::tree::Tree;
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
 use directory::DirectoryStart;
 use highwater_base::Lock as _;
+use highwater_client::code::{Code, Coded as _};
 use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload};
 use std::collections::BTreeSet;
@@ -198,7 +200,8 @@ impl Start<'_> {
         let name = &launch.name;
         setup.skips_missing = name.is_in_directory() || objection.is_some();
         setup.starts_asleep = name.is_in_directory() && starts_asleep;
-        let pending = PendingStart::decide(&name.url, &name.file, options, setup)?;
+        let pending = PendingStart::decide(&name.url, &name.file, options, setup)
+            .map_err(|error| self.advise(name, error.into()))?;
         if pending.exists() {
             name.ownership.add_database(&name.relative, awaits_first_upload(&name.file));
         } else if let Some(objection) = objection {
@@ -207,6 +210,20 @@ impl Start<'_> {
             return Err(objection);
         }
         Ok((launch, pending))
+    }
+
+    /// Adds the ways on from a stream that cannot be restored.
+    fn advise(&self, name: &Named, mut error: Error) -> Error {
+        if error.kind() == Code::Damaged
+            && let Error::Capture(condition) = &mut error
+        {
+            if name.is_in_directory() {
+                report_damaged_database(&name.ownership.url, &name.relative, &self.config.options);
+            }
+            condition.message += ". To lose nothing, let the machine that wrote last repair it first. Without that machine, \
+                restore what is intact, and protect it under a new URL";
+        }
+        error
     }
 
     /// A bucket that was emptied under its writer keeps that writer's last upload, which blocks a new stream. Only an

@@ -5,6 +5,7 @@
 mod records;
 mod stream;
 
+use super::capture::failure;
 use super::list;
 use super::names::stream_url;
 use super::{files, holder, whole};
@@ -13,9 +14,10 @@ use crate::{confirm, nodes, output, scratch};
 use anyhow::{Context as _, Result};
 use highwater_client::Nodes;
 use highwater_client::code::Code;
+use highwater_protect::record;
 use highwater_sqlite::capture::{self, DirectoryStream};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use stream::{Move, TIMEOUT, delete_copy};
 
 const STILL_OPEN: &str = "this run has closed nothing at the old URL";
@@ -68,8 +70,14 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         may_be_in_use |= one.check_catalog()?;
     }
     let is_directory = moves.iter().all(|one| one.from != from);
+    let mut lost = BTreeSet::new();
+    let old_record = record::read(from, &options).map_err(failure)?;
+    // A closed URL could never finish it.
+    if let Some(condition) = record::unfinished_rollback(from, &old_record) {
+        return Err(exit::with(Status::Failed, format!("{}. Nothing was moved", condition.message)));
+    }
     if is_directory {
-        whole::check(from, &list::below(from, Some(nodes.clone()))?.members(), Some(&nodes))?;
+        lost = whole::check(from, &list::below(from, Some(nodes.clone()))?.members(), Some(&nodes))?;
     }
     if !arguments.yes {
         eprintln!(
@@ -119,7 +127,13 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
             delete_copy(url, &nodes).with_context(|| format!("cannot delete the outdated copy {url}; {UNFINISHED}"))?;
         }
     }
-    records::end(to, &options)?;
+    records::end(to, (is_directory && is_reserved).then_some(&lost), &options)?;
+    if old_record.rollback.is_some_and(|rollback| !rollback.restarted) {
+        eprintln!(
+            "highwater: warning: no machine has started since the last rollback, so --adopt would bring back what that \
+             has undone. Start with an empty directory"
+        );
+    }
     if arguments.json {
         return output::json(&json!({ "databases": moved }));
     }

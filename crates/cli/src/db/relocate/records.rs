@@ -6,6 +6,7 @@ use highwater_protect::names::stream_url;
 use highwater_protect::ownership::{owners_below, record_at};
 use highwater_protect::{Error, Listing};
 use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord};
+use std::collections::BTreeSet;
 use std::path::Path;
 
 /// What a move of `url` covers, and the other protected directories below it that stay. If there is nothing else, the
@@ -76,10 +77,14 @@ pub(super) fn begin(from: &str, to: &str, is_unused: bool, options: &Options) ->
     carry().map_err(capture::failure)
 }
 
-pub(super) fn end(to: &str, options: &Options) -> Result<()> {
+/// With `lost`, which the old directory has reported, it also records the members of the new one.
+pub(super) fn end(to: &str, lost: Option<&BTreeSet<String>>, options: &Options) -> Result<()> {
+    let members = if lost.is_some() { list::below(to, options.nodes.clone())?.members() } else { BTreeSet::new() };
     let ended = change(to, options, |record| {
         record.transfers.clear();
         record.moving_from = None;
+        record.members.extend(members.iter().cloned());
+        record.lost.extend(lost.into_iter().flatten().cloned());
     });
     unless_forbidden(ended).map_err(capture::failure)
 }

@@ -4,13 +4,13 @@
 
 use super::files::Files;
 use super::plan::Plan;
-use super::record::Mark;
+use super::record::{Mark, Stop};
 use crate::db::capture::failure;
 use crate::db::described::Described;
 use crate::db::files::options;
 use crate::db::subject::Subject;
 use crate::db::times;
-use crate::{output, scratch};
+use crate::{exit, output, scratch};
 use anyhow::{Context as _, Result, ensure};
 use highwater_base::Millis;
 use highwater_client::Nodes;
@@ -19,6 +19,9 @@ use highwater_sqlite::capture::{RollbackRecord, key_flag, quoted};
 use serde_json::{Value, json};
 use std::io::{IsTerminal as _, stdin};
 use std::path::Path;
+
+/// How often a rollback begins again because its program has been restarted.
+const ATTEMPTS_MAX: u32 = 4;
 
 /// A rollback that has fenced the program, and has changed nothing yet.
 struct Fenced {
@@ -30,6 +33,7 @@ struct Fenced {
 struct Outcome {
     databases: Vec<Value>,
     changed_paths: Option<usize>,
+    undo_at: Option<Millis>,
 }
 
 pub(super) fn run(
@@ -40,40 +44,28 @@ pub(super) fn run(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let mut plan = Plan::read(subject, at, nodes, scratch)?;
-    let mut mark = Mark::new(&subject.url, nodes);
-    let earlier = mark.read()?;
-    let is_unfinished = earlier.as_ref().is_some_and(|earlier| !earlier.finished);
-    let earlier = earlier.filter(|earlier| earlier.at_ms == at.0);
+    subject.check_whole(nodes)?;
+    let plan = Plan::read(subject, at, nodes, scratch)?;
+    let is_repeated =
+        Mark::new(&subject.url, nodes).read()?.is_some_and(|it| it.at_ms == at.0 && it.finished && !it.restarted);
     // The mistake may be only on the machine's disk. A script without --yes is not asked just for that.
-    let may_be_unsent = plan.is_protected && (earlier.is_none() || is_unfinished);
+    let may_be_unsent = plan.is_protected && !is_repeated;
     let has_work = plan.has_changes() || (may_be_unsent && (yes || stdin().is_terminal()));
     plan.print(has_work);
     let created_later = plan.later_names();
-    let mut outcome = Outcome::default();
-    let mut undo_at = None;
-    if has_work {
+    let Outcome { databases, changed_paths, undo_at } = if has_work {
         if !yes {
             subject.confirm("roll it back")?;
         }
         let resume = format!("finish it with {} before you start the program", command(subject, at));
         eprintln!("If this is interrupted, {resume}.");
-        let Fenced { takeover, record } = fence(&mut plan, earlier.as_ref()).context("nothing was rolled back")?;
-        undo_at = record.undo_ms.map(Millis);
-        if plan.is_protected {
-            mark.begin(record).with_context(|| format!("nothing was rolled back yet; {resume}"))?;
-        }
-        if let Err(error) = apply(plan, takeover, &mark, json, &mut outcome) {
-            let is_finished = mark.await_successor();
-            if !is_finished {
-                return Err(error.context(resume));
-            }
-            eprintln!("highwater: the program was started again, and that start has finished the rollback");
-        }
+        carry_out(plan, scratch, json, ATTEMPTS_MAX).map_err(|error| {
+            exit::with(exit::status_of(&error).unwrap_or(exit::Status::Failed), format!("{error:#}; {resume}"))
+        })?
     } else {
-        outcome.databases = plan.steps.into_iter().map(|step| step.apply(false, json)).collect::<Result<_>>()?;
-    }
-    let Outcome { databases, changed_paths } = outcome;
+        let databases = plan.steps.into_iter().map(|step| step.apply(false, json)).collect::<Result<_>>()?;
+        Outcome { databases, ..Outcome::default() }
+    };
     if json {
         return output::json(
             &json!({ "databases": databases, "created_later": created_later, "changed_paths": changed_paths, "undo_at": times::show(undo_at) }),
@@ -90,27 +82,60 @@ pub(super) fn run(
     Ok(())
 }
 
+fn carry_out(mut plan: Plan<'_>, scratch: &Path, is_quiet: bool, attempts: u32) -> Result<Outcome> {
+    let Plan { subject, at, nodes, .. } = plan;
+    let mut mark = Mark::new(&subject.url, nodes);
+    let earlier = mark.read()?.filter(|earlier| earlier.at_ms == at.0);
+    let Fenced { takeover, record } =
+        fence(&mut plan, &mut mark, earlier.as_ref()).context("cannot fence the program")?;
+    let mut outcome = Outcome { undo_at: record.undo_ms.map(Millis), ..Outcome::default() };
+    if plan.is_protected {
+        mark.begin(record)?;
+    }
+    let Err(error) = apply(plan, takeover, &mark, is_quiet, &mut outcome) else { return Ok(outcome) };
+    match mark.find_cause() {
+        Stop::Finished => Ok(outcome),
+        Stop::Restarted if attempts > 1 => {
+            eprintln!("highwater: the program was started again, and is fenced once more");
+            // It may have created further databases.
+            let subject = Subject::directory_at(&subject.url, &options(nodes))?.ok_or(error)?;
+            carry_out(Plan::read(&subject, at, nodes, scratch)?, scratch, is_quiet, attempts - 1)
+        }
+        Stop::Restarted | Stop::Failed => Err(error),
+    }
+}
+
 /// For a start. It changes nothing if something was written since the rollback, because that would be undone unasked.
 pub(in crate::db) fn finish(url: &str, nodes: Option<&Nodes>) -> Result<()> {
     let mut mark = Mark::new(url, nodes);
     let Some(earlier) = mark.read()?.filter(|earlier| !earlier.finished) else { return Ok(()) };
     let Some(subject) = Subject::directory_at(url, &options(nodes))? else { return Ok(()) };
-    let scratch = scratch::private_directory("highwater-rollback-")?;
     // A command that is still running gives way from here on.
     mark.begin(earlier.clone())?;
-    let mut plan = Plan::read(&subject, Millis(earlier.at_ms), nodes, scratch.path())?;
-    if !continues(&plan, &Described::of(&subject, nodes)?, &earlier) {
+    let result = finish_unless_written(&subject, &mut mark, &earlier, nodes);
+    result.and(mark.give_back(&earlier))
+}
+
+fn finish_unless_written(
+    subject: &Subject,
+    mark: &mut Mark<'_>,
+    earlier: &RollbackRecord,
+    nodes: Option<&Nodes>,
+) -> Result<()> {
+    let (url, scratch) = (&subject.url, scratch::private_directory("highwater-rollback-")?);
+    let mut plan = Plan::read(subject, Millis(earlier.at_ms), nodes, scratch.path())?;
+    if !continues(&plan, &Described::of(subject, nodes)?, earlier) {
         return Ok(());
     }
     eprintln!(
         "highwater: finishing the interrupted rollback of {url} to {}",
         times::show(Some(plan.at)).unwrap_or_default()
     );
-    let Fenced { takeover, record } = fence(&mut plan, Some(&earlier))?;
+    let Fenced { takeover, record } = fence(&mut plan, mark, Some(earlier))?;
     ensure!(record.id == earlier.id, "a database was written meanwhile");
-    apply(plan, takeover, &mark, true, &mut Outcome::default())?;
+    apply(plan, takeover, mark, true, &mut Outcome::default())?;
     if let Some(undo_ms) = earlier.undo_ms {
-        eprintln!("highwater: undo it with {}", command(&subject, Millis(undo_ms)));
+        eprintln!("highwater: undo it with {}", command(subject, Millis(undo_ms)));
     }
     Ok(())
 }
@@ -122,8 +147,8 @@ fn continues(plan: &Plan<'_>, described: &Described, earlier: &RollbackRecord) -
         && plan.undone_commits(described).iter().all(|(name, commit)| earlier.commits.get(name) == Some(commit))
 }
 
-fn fence(plan: &mut Plan<'_>, earlier: Option<&RollbackRecord>) -> Result<Fenced> {
-    plan.fence()?;
+fn fence(plan: &mut Plan<'_>, mark: &mut Mark<'_>, earlier: Option<&RollbackRecord>) -> Result<Fenced> {
+    mark.starts = plan.fence()?;
     let takeover = plan.files.as_ref().map(Files::fence).transpose()?;
     let described = Described::of(plan.subject, plan.nodes)?;
     if let Some(earlier) = earlier.filter(|earlier| continues(plan, &described, earlier)) {

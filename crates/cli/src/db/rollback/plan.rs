@@ -148,14 +148,16 @@ impl<'a> Plan<'a> {
     }
 
     /// Precedes the first change. A running program could otherwise still write to a database that is skipped, or after
-    /// the time that undoes the rollback.
-    pub fn fence(&mut self) -> Result<()> {
+    /// the time that undoes the rollback. The result shows any later start.
+    pub fn fence(&mut self) -> Result<Option<DirectoryStream>> {
         // A writer with the extension may take its database back, so each rollback holds its own stream.
         if !self.is_protected {
-            return Ok(());
+            return Ok(None);
         }
-        DirectoryStream::new(&self.subject.url, &options(self.nodes)).and_then(|it| it.claim()).map_err(exit::of)?;
-        self.steps.iter_mut().try_for_each(|step| step.rollback.fence()).map_err(exit::of)
+        let starts = DirectoryStream::new(&self.subject.url, &options(self.nodes)).map_err(exit::of)?;
+        starts.claim().map_err(exit::of)?;
+        self.steps.iter_mut().try_for_each(|step| step.rollback.fence()).map_err(exit::of)?;
+        Ok(Some(starts))
     }
 
     /// A time after the program's commits and before the rollback's. `None` if this machine's clock is far behind.

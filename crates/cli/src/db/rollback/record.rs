@@ -3,12 +3,12 @@
 use crate::db::capture::failure;
 use crate::db::files::options;
 use crate::exit::{self, Status};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use highwater_base::Random as _;
 use highwater_client::Nodes;
 use highwater_disk::SystemRandom;
 use highwater_protect::ownership::record_at;
-use highwater_sqlite::capture::{Options, RollbackRecord};
+use highwater_sqlite::capture::{DirectoryStream, Options, RollbackRecord};
 use std::time::{Duration, Instant};
 
 /// How long a command waits for a start that has taken its rollback over.
@@ -21,11 +21,23 @@ pub(super) struct Mark<'a> {
     options: Options,
     /// `None` until it is stored.
     own: Option<RollbackRecord>,
+    /// Set by the fence.
+    pub starts: Option<DirectoryStream>,
+}
+
+/// Why a rollback has stopped.
+#[derive(PartialEq, Eq)]
+pub(super) enum Stop {
+    /// A start has taken it over, and has finished it.
+    Finished,
+    /// A program has been started on its unfinished state.
+    Restarted,
+    Failed,
 }
 
 impl<'a> Mark<'a> {
     pub fn new(url: &'a str, nodes: Option<&Nodes>) -> Self {
-        Self { url, options: options(nodes), own: None }
+        Self { url, options: options(nodes), own: None, starts: None }
     }
 
     /// The directory's last rollback.
@@ -56,33 +68,54 @@ impl<'a> Mark<'a> {
         Ok(self.read()?.filter(|last| last.id != own.id))
     }
 
-    /// Must precede each change. A supervisor may have restarted the program, whose new writes must not be undone.
-    pub fn require_own(&self) -> Result<()> {
-        match self.successor()? {
-            Some(_) => Err(exit::with(Status::Failed, "a start or another rollback has taken this one over")),
-            None => Ok(()),
-        }
+    fn is_restarted(&self) -> Result<bool> {
+        self.starts.as_ref().map_or(Ok(false), |starts| starts.is_taken_over(self.options.timeout).map_err(exit::of))
     }
 
-    /// Whether another process has taken this rollback over, and finishes it soon.
-    pub fn await_successor(&mut self) -> bool {
-        // The failure before this may be an outage.
+    /// Must precede each change, and the end. A supervisor may have restarted the program, whose writes need a new fence.
+    pub fn require_own(&self) -> Result<()> {
+        ensure!(self.successor()?.is_none() && !self.is_restarted()?, "a start or another rollback has come between");
+        Ok(())
+    }
+
+    /// After a failure, waits for a start that is finishing this rollback.
+    pub fn find_cause(mut self) -> Stop {
+        // The failure may be an outage.
         self.options.timeout = Duration::ZERO;
         let began = Instant::now();
-        while let Ok(Some(other)) = self.successor()
-            && self.own.as_ref().is_some_and(|own| own.at_ms == other.at_ms)
-            && began.elapsed() < SUCCESSOR_TIMEOUT
-        {
+        let mut was_taken = false;
+        loop {
+            let other = match self.successor() {
+                Ok(Some(other)) if self.own.as_ref().is_some_and(|own| own.at_ms == other.at_ms) => other,
+                Ok(None) if was_taken || self.is_restarted().unwrap_or(false) => return Stop::Restarted,
+                _ => return Stop::Failed,
+            };
             if other.finished {
-                return true;
+                return Stop::Finished;
+            }
+            if began.elapsed() >= SUCCESSOR_TIMEOUT {
+                return Stop::Failed;
+            }
+            if !was_taken {
+                eprintln!("highwater: the program was started again; waiting for that start to finish the rollback");
+                was_taken = true;
             }
             std::thread::sleep(SUCCESSOR_POLL);
         }
-        false
+    }
+
+    /// Returns a rollback that this start has not finished to its command, which may be waiting.
+    pub fn give_back(&self, earlier: &RollbackRecord) -> Result<()> {
+        self.update(|last| {
+            if *last == self.own {
+                *last = Some(earlier.clone());
+            }
+        })
     }
 
     pub fn end(&self) -> Result<()> {
         let Some(own) = &self.own else { return Ok(()) };
+        self.require_own()?;
         self.update(|last| {
             if let Some(last) = last.as_mut().filter(|last| last.id == own.id) {
                 last.finished = true;

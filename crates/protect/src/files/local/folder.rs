@@ -6,7 +6,8 @@ use super::journal::Journal;
 use super::mappings;
 use super::plan::LastRun;
 use crate::error::{Error, Result};
-use crate::files::catalog::WriterId;
+use crate::files::catalog::{Cut, WriterId};
+use crate::files::format::encode_cut;
 use crate::files::name::Name;
 use crate::tree::classify::{PRIVATE_FOLDER, PRIVATE_RECORD};
 use highwater_client::code::Code;
@@ -20,7 +21,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 const VERSION: u32 = 1;
-/// A run locks it. It holds the number of the last cut that was begun.
+/// A run locks it. It holds a [`Position`].
 const CUTS: &str = "cuts";
 const INDEX: &str = "index";
 const JOURNAL: &str = "deleted";
@@ -38,9 +39,9 @@ pub(crate) struct Record {
     pub incarnation: u64,
     /// The last run, and the starts since then that were interrupted.
     pub writers: Vec<WriterId>,
-    /// The epoch of the last run's claim. A run that has recorded it has also synced the number of each cut.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub epoch: Option<u64>,
+    /// The last run has synced its position before each append, and has kept a journal.
+    #[serde(rename = "synced", skip_serializing_if = "std::ops::Not::not")]
+    pub is_synced: bool,
     /// Until its first claim, the paths that the directory had before the download, and that are not stored.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub own: BTreeSet<String>,
@@ -54,6 +55,20 @@ pub(crate) struct Record {
     pub logs: Vec<String>,
     /// With others, a folder may hold an older state of its files.
     pub mounts: BTreeSet<String>,
+}
+
+/// How far the catalog goes with the last cut that the directory has begun.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Position {
+    pub cuts: u64,
+    /// Damage can hide how many cuts a stream has, but not where it ends.
+    pub end: u64,
+}
+
+impl Position {
+    fn encode(self) -> Vec<u8> {
+        [self.cuts, self.end].map(u64::to_le_bytes).concat()
+    }
 }
 
 /// The files of a directory, as the `protect` on this machine last saw them.
@@ -212,7 +227,7 @@ pub(crate) struct Folder {
     root: PathBuf,
     path: PathBuf,
     pub record: Option<Record>,
-    cuts: u64,
+    position: Position,
     lock: Option<File>,
     /// What this run has written, to notice when the program replaces it.
     saved: Option<Record>,
@@ -228,7 +243,7 @@ impl Folder {
             root: root.to_owned(),
             path,
             record: None,
-            cuts: 0,
+            position: Position::default(),
             lock: None,
             saved: None,
             status: None,
@@ -241,7 +256,8 @@ impl Folder {
             // This start may find losses that the operator has not seen.
             drop(fs::remove_file(Request::Dismiss.file(root)));
             let cuts = fs::read(folder.path.join(CUTS)).unwrap_or_default();
-            folder.cuts = cuts.first_chunk().map_or(0, |cuts| u64::from_le_bytes(*cuts));
+            let field = |index: usize| cuts.as_chunks().0.get(index).map_or(0, |bytes| u64::from_le_bytes(*bytes));
+            folder.position = Position { cuts: field(0), end: field(1) };
             folder.record = Record::of(root);
         }
         if folder.record.as_ref().is_some_and(|record| record.version > VERSION) {
@@ -263,8 +279,8 @@ impl Folder {
         let record = self.record.as_ref().filter(|record| record.incarnation == incarnation)?;
         Some(LastRun {
             writers: record.writers.clone(),
-            cuts: self.cuts,
-            epoch: record.epoch,
+            cuts: self.position.cuts,
+            end: record.is_synced.then_some(self.position.end),
             is_same_boot: record.boot == boot(),
             is_same_folder: identity(&self.path) == Some(record.folder) && record.mounts == *mounts,
             closed_ms: record.closed_ms,
@@ -339,7 +355,7 @@ impl Folder {
         let text = serde_json::to_vec(record)?;
         let temporary = format!("{PRIVATE_RECORD}.new");
         self.overwrite(&temporary, &text)?;
-        self.overwrite(CUTS, &self.cuts.to_le_bytes())?;
+        self.overwrite(CUTS, &self.position.encode())?;
         for name in [CUTS, &temporary] {
             File::open(self.path.join(name))?.sync_data()?;
         }
@@ -350,17 +366,18 @@ impl Folder {
         Ok(())
     }
 
-    /// Must precede the cut's append, so that only an older state of the directory has a lower number than the catalog.
-    pub fn set_cuts(&mut self, cuts: u64) {
-        self.cuts = cuts;
+    pub fn set_position(&mut self, position: Position) {
+        self.position = position;
         if let Some(lock) = &self.lock {
             // The next start then sets differing files aside.
-            drop(lock.write_all_at(&cuts.to_le_bytes(), 0).and_then(|()| lock.sync_data()));
+            drop(lock.write_all_at(&position.encode(), 0).and_then(|()| lock.sync_data()));
         }
     }
 
-    pub fn add_cut_after_close(&mut self) {
-        self.set_cuts(self.cuts + 1);
+    /// Must precede the cut's append at `offset`, so that only an older state of the directory is behind the catalog.
+    pub fn begin_cut(&mut self, cut: &Cut, offset: u64) {
+        let bytes: usize = encode_cut(cut).map(|frame| frame.len()).sum();
+        self.set_position(Position { cuts: self.position.cuts + 1, end: offset + bytes as u64 });
     }
 
     pub fn load_journal(&self) -> Journal {

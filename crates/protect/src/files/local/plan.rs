@@ -34,23 +34,29 @@ pub(crate) struct LastRun {
     pub writers: Vec<WriterId>,
     /// The number of the last cut that it began.
     pub cuts: u64,
-    /// That of its claim. `None` if it did not sync that number.
-    pub epoch: Option<u64>,
+    /// Where the stream ends with that cut. `None` if the run did not sync these two.
+    pub end: Option<u64>,
     pub is_same_boot: bool,
     pub is_same_folder: bool,
     pub closed_ms: Option<u64>,
 }
 
-/// With `is_damaged`, the catalog may lack any claim or cut.
-pub(crate) fn origin(catalog: &Catalog, is_damaged: bool, last: Option<&LastRun>) -> Origin {
-    if catalog.cuts == 0 && !is_damaged {
+impl LastRun {
+    /// Whether the directory has everything that a damaged catalog may have lost before this offset. Nothing could
+    /// show there that a file is torn.
+    pub fn is_intact_up_to(&self, offset: u64) -> bool {
+        self.end >= Some(offset) && self.is_same_folder && (self.is_same_boot || self.closed_ms.is_some())
+    }
+}
+
+pub(crate) fn origin(catalog: &Catalog, last: Option<&LastRun>) -> Origin {
+    if catalog.cuts == 0 {
         return Origin::First;
     }
     let Some(last) = last else { return Origin::Unknown };
-    let has_lost_claim = is_damaged && last.epoch > Some(catalog.claim.epoch);
     // Only a crash during a run can have lost a number that was not synced.
-    let is_number_sure = last.epoch.is_some() || last.is_same_boot || last.closed_ms.is_some();
-    let has_claimed_last = last.writers.contains(&catalog.claim.writer) || has_lost_claim;
+    let is_number_sure = last.end.is_some() || last.is_same_boot || last.closed_ms.is_some();
+    let has_claimed_last = last.writers.contains(&catalog.claim.writer);
     if !has_claimed_last || (last.cuts < catalog.cuts && is_number_sure) {
         Origin::Outdated
     } else if !last.is_same_folder || !is_number_sure {
@@ -148,7 +154,7 @@ mod tests {
         let own = LastRun {
             writers: vec![7],
             cuts: 5,
-            epoch: Some(2),
+            end: Some(2),
             is_same_boot: true,
             is_same_folder: true,
             closed_ms: None,
@@ -160,7 +166,7 @@ mod tests {
                 vec![rebooted.clone(), LastRun { closed_ms: Some(100), ..rebooted }]
             }
             "Is a copy of the one that wrote last, or has other mounts" => {
-                vec![LastRun { is_same_folder: false, ..own }, LastRun { cuts: 4, epoch: None, ..rebooted }]
+                vec![LastRun { is_same_folder: false, ..own }, LastRun { cuts: 4, end: None, ..rebooted }]
             }
             "Is older: a snapshot, or another machine or a rollback has followed it" => {
                 vec![
@@ -169,11 +175,11 @@ mod tests {
                     LastRun { writers: vec![6], ..own },
                 ]
             }
-            "Has never run with this URL" => return vec![origin(&catalog, false, None)],
+            "Has never run with this URL" => return vec![origin(&catalog, None)],
             "Is adopted with `--adopt`" => return vec![Origin::Adopted],
             other => panic!("the manual has an unknown row: {other}"),
         };
-        runs.iter().map(|last| origin(&catalog, false, Some(last)).for_change_at(100)).collect()
+        runs.iter().map(|last| origin(&catalog, Some(last)).for_change_at(100)).collect()
     }
 
     fn word(action: Action) -> &'static str {

@@ -15,7 +15,7 @@ use crate::files::damage;
 use crate::files::entry::Kind;
 use crate::files::handover::Handover;
 use crate::files::local::disk::{Disk, Scan};
-use crate::files::local::folder::{Folder, Record};
+use crate::files::local::folder::{Folder, Position, Record};
 use crate::files::local::index::Index;
 use crate::files::local::plan::{self, Action, Finding, Origin, decide};
 use crate::files::losses;
@@ -44,8 +44,7 @@ pub(crate) struct Opening {
     pub(in crate::files) origin: Origin,
     /// What this start has restored before its claim.
     downloaded: BTreeSet<Name>,
-    /// The directory has run with this URL, and another state has followed.
-    is_older_copy: bool,
+    sets_commits_aside: bool,
     /// The download of a new directory, until it has run.
     ahead: Option<Plan>,
     /// The catalog is only what could be read of it.
@@ -82,7 +81,7 @@ impl Opening {
             replay: None,
             origin: Origin::First,
             downloaded: BTreeSet::new(),
-            is_older_copy: false,
+            sets_commits_aside: false,
             ahead: None,
             is_damaged: false,
             scan: None,
@@ -103,15 +102,17 @@ impl Opening {
             loaded => (loaded?, None),
         };
         let last = self.folder.locked().last_run(store.incarnation.get(), &self.mounts());
-        self.is_damaged = damage.is_some();
-        self.origin = plan::origin(&replay.catalog, self.is_damaged, last.as_ref());
-        self.is_older_copy =
-            !self.origin.keeps_unsent_commits() && last.as_ref().is_some_and(|it| !it.writers.is_empty());
+        self.origin = plan::origin(&replay.catalog, last.as_ref());
         if let Some(error) = damage {
-            if !self.origin.wrote_last() && !self.options.adopt {
+            let is_last = last.as_ref().is_some_and(|last| last.is_intact_up_to(replay.changed_until));
+            if !is_last && !self.options.adopt {
                 damage::hand_over(&store, None, &self.options);
                 return Err(self.refuse_damage(&error));
             }
+            // What is left of the catalog may be older than any file here, and so replaces none.
+            self.origin = Origin::Own;
+            self.is_damaged = true;
+            damage::keep_members(&mut replay.catalog, &self.url, &self.options)?;
             log!("warning: {}", damage::describe_gap(&store).unwrap_or_else(|| error.to_string()));
             // Lost cuts still count, so that an older copy of the directory keeps its lower number.
             replay.catalog.cuts = replay.catalog.cuts.max(last.map_or(1, |last| last.cuts));
@@ -121,15 +122,31 @@ impl Opening {
     }
 
     /// Whether the databases, like the files, must become the stored ones.
-    pub fn is_older_copy(&self) -> bool {
-        self.is_older_copy && !self.options.adopt
+    pub fn sets_commits_aside(&self) -> bool {
+        self.sets_commits_aside
+    }
+
+    /// Whether the directory has ever claimed this catalog.
+    fn has_run(&self) -> bool {
+        let incarnation = self.replay.as_ref().map(|replay| replay.store.incarnation.get());
+        self.folder
+            .locked()
+            .record
+            .as_ref()
+            .is_some_and(|it| Some(it.incarnation) == incarnation && !it.writers.is_empty())
+    }
+
+    /// The position of a directory that has just been made equal to the catalog.
+    fn position(&self) -> Position {
+        let replay = self.replay.as_ref().expect("the catalog is claimed");
+        Position { cuts: replay.catalog.cuts, end: replay.decoded }
     }
 
     /// Takes over the deletions that the last run could not store. `is_wiped` says that no database is left.
     fn resume_journal(&self, is_wiped: bool) {
         let folder = self.folder.locked();
         // A run that keeps no journal would not have taken its lines back.
-        let is_current = folder.record.as_ref().is_some_and(|record| record.epoch.is_some());
+        let is_current = folder.record.as_ref().is_some_and(|record| record.is_synced);
         // Invariant 10: deleting the last database too is an accident.
         if is_current && !is_wiped && decide(self.origin, Finding::Deleted) == Action::RecordDeletion {
             *self.barrier.journal.locked() = folder.load_journal();
@@ -168,15 +185,26 @@ impl Opening {
         // A lost volume, or a database that was restored alone, must not delete everything else.
         let has_files =
             || disk.scan(&self.names(all)).is_ok_and(|it| it.paths.values().any(|it| it.kind == Kind::File));
-        if self.options.adopt && self.origin != Origin::First && has_files() {
+        // On a new machine, --adopt accepts the damage and no further loss.
+        let may_delete = self.origin != Origin::First && (!self.is_damaged || self.has_run());
+        if self.options.adopt && may_delete && has_files() {
             self.origin = Origin::Adopted;
         }
         let deleted = BTreeSet::from_iter(catalog.deleted_databases.keys().map(|name| disk.path(name)));
         let is_current = self.origin != Origin::Outdated || self.options.adopt;
         let successors = if is_current { &deleted & local } else { BTreeSet::new() };
         all.retain(|file| !deleted.contains(file) || successors.contains(file));
-        if self.is_older_copy() {
-            all.retain(|file| !unsent.contains(file));
+        if !self.origin.keeps_unsent_commits() && self.has_run() && !self.options.adopt {
+            // If another machine has changed no file and neither has this one, its rows and files still belong together.
+            let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
+            self.sets_commits_aside = survey.has_other_contents() || catalog.claim.is_of_rollback();
+        }
+        if self.sets_commits_aside {
+            let before = self.folder.locked().record.clone().unwrap_or_default().disk(&disk.root);
+            // A database that the last run has excluded is no part of its state.
+            for name in self.names(unsent).iter().filter(|name| !before.ignores(name)) {
+                all.remove(&disk.path(name));
+            }
         }
         self.resume_journal(local.is_empty() && !all.is_empty());
         for name in self.names(all) {
@@ -191,7 +219,7 @@ impl Opening {
             }
         }
         // The second case continues a download that was interrupted.
-        if self.origin == Origin::Unknown || (self.origin == Origin::Outdated && !self.is_older_copy) {
+        if self.origin == Origin::Unknown || (self.origin == Origin::Outdated && !self.has_run()) {
             let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
             let plan = Plan::new(survey, self.origin, &self.own_paths());
             self.require_no_conflict(&plan)?;
@@ -216,7 +244,7 @@ impl Opening {
         // From here on, the directory is an earlier state of the stored one.
         let mut folder = self.folder.locked();
         let own = plan.with(Action::Upload).map(Name::to_string).collect();
-        folder.record = Some(Record { writers: Vec::new(), epoch: None, own, ..self.record(catalog, store) });
+        folder.record = Some(Record { writers: Vec::new(), is_synced: false, own, ..self.record(catalog, store) });
         folder.save(false)?;
         self.origin = Origin::Outdated;
         self.downloaded = plan.missing();
@@ -299,7 +327,7 @@ impl Opening {
         // A power loss may tear the files that are restored next, and the next start must then restore them again.
         if self.origin == Origin::Unknown {
             folder.record = Some(self.record(catalog, store));
-            folder.set_cuts(catalog.cuts);
+            folder.set_position(self.position());
         }
         if !is_empty && (self.origin == Origin::Unknown || (self.origin == Origin::Outdated && !folder.exists())) {
             folder.save(false)?;
@@ -329,7 +357,7 @@ impl Opening {
             url: self.url.clone(),
             incarnation: store.incarnation.get(),
             writers: vec![catalog.claim.writer],
-            epoch: Some(catalog.claim.epoch),
+            is_synced: true,
             excluded: self.barrier.disk.excluded.clone(),
             logs: self.config.logs.clone(),
             mounts: self.mounts(),
@@ -341,7 +369,7 @@ impl Opening {
         let Replay { catalog, store, .. } = self.replay.as_ref().expect("the catalog is claimed");
         let mut folder = self.folder.locked();
         folder.record = Some(self.record(catalog, store));
-        folder.set_cuts(catalog.cuts);
+        folder.set_position(self.position());
         if has_contents || folder.exists() { folder.save(true) } else { Ok(()) }
     }
 

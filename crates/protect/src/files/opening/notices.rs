@@ -31,9 +31,9 @@ impl Opening {
     /// For a disk that cannot repair the catalog. A start there would fence the one that can.
     pub(super) fn refuse_damage(&self, error: &Error) -> Error {
         Error::Other(format!(
-            "{error}. To lose nothing, let the machine that wrote last repair it first. `highwater db restore {} intact/{}` \
-             gives all that is intact, and changes nothing. To go on with only that, start once with --adopt in an empty \
-             directory",
+            "{error}. To lose nothing, let the machine that wrote last repair it first, which needs --adopt only if it \
+             has crashed or was copied. `highwater db restore {} intact/{}` gives all that is intact, and changes nothing. \
+             To go on with only that, start once with --adopt in an empty directory",
             quoted(&self.url),
             key_flag(&self.url)
         ))
@@ -49,7 +49,9 @@ impl Opening {
                 "warning: these stored paths were missing in {root}, and are restored: {names}. To delete one for good, \
                  delete it while `protect` runs, as with the command `rm` in place of the program"
             ),
-            Some(names) if self.is_older_copy => log!("{root} is older than the stored directory, and gets {names}"),
+            Some(names) if self.sets_commits_aside => {
+                log!("{root} is older than the stored directory, and gets {names}")
+            }
             _ => {}
         }
         let mut changed = Vec::from_iter(plan.with(Action::Upload));

@@ -31,7 +31,6 @@ pub(super) struct OsHost {
     /// That of the current cut.
     pub reader: OsReader,
     pub config: FilesConfig,
-    pub cuts: u64,
 }
 
 impl OsHost {
@@ -154,9 +153,9 @@ impl Host for OsHost {
     }
 
     fn append(&mut self, cut: &Cut) -> Result<()> {
-        self.cuts += 1;
+        let offset = self.writer.end();
         let mut folder = self.shared.folder.locked();
-        folder.set_cuts(self.cuts);
+        folder.begin_cut(cut, offset);
         let lines = self.shared.barrier.journal.locked().take_back(cut);
         folder.append_to_journal(&lines);
         if !folder.exists() && cut.changes.iter().any(|change| matches!(change, Change::Put(..))) {

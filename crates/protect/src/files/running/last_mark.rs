@@ -51,9 +51,10 @@ impl LastMark {
 }
 
 fn append(shared: &Shared, change: Change) -> Result<()> {
-    shared.folder.locked().add_cut_after_close();
     let writer = shared.barrier.writer.get().expect("the catalog is claimed");
     // The writer no longer waits out an outage. Each attempt has the same bytes, so the stream takes them once.
     let cuts = [Cut::at(now_ms(), vec![change])];
+    let offset = writer.end();
+    shared.folder.locked().begin_cut(&cuts[0], offset);
     Deadline::after(shared.options.timeout).repeat(|| writer.append(&cuts), Error::is_outage, drop)
 }

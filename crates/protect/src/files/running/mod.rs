@@ -56,7 +56,7 @@ impl Running {
             is_closing: false.into(),
             collecting: Mutex::default(),
             lost_chunks: Mutex::default(),
-            unfinished: Mutex::default(),
+            whole_condition: Mutex::default(),
             is_damaged: false.into(),
         };
         let logs = if opening.config.has_default_logs() { Vec::new() } else { opening.config.logs.clone() };
@@ -96,8 +96,8 @@ impl Running {
         self.shared.condition().or_else(|| crate::files::local::mappings::check(&self.barrier().disk, &self.logs))
     }
 
-    pub fn show_unfinished(&self, condition: Option<Condition>) {
-        *self.shared.unfinished.locked() = condition;
+    pub fn show_whole_condition(&self, condition: Option<Condition>) {
+        *self.shared.whole_condition.locked() = condition;
     }
 
     /// Must precede a response that does not wait for the store.

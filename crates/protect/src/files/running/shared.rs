@@ -76,7 +76,7 @@ pub(super) struct Shared {
     pub collecting: Mutex<()>,
     pub lost_chunks: Mutex<LostChunks>,
     /// Why the directory as a whole is not protected.
-    pub unfinished: Mutex<Option<Condition>>,
+    pub whole_condition: Mutex<Option<Condition>>,
     /// The catalog cannot be read from its stream.
     pub is_damaged: AtomicBool,
 }
@@ -132,7 +132,7 @@ impl Shared {
             return Some(Condition::coded(Code::FilesBehind, text));
         }
         match &*self.summary.locked() {
-            Some(summary) => summary.condition.clone().or(self.unfinished.locked().clone()),
+            Some(summary) => summary.condition.clone().or(self.whole_condition.locked().clone()),
             None => Some(Condition::coded(Code::FilesPending, "the files that the start has found are not stored yet")),
         }
     }

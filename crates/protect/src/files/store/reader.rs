@@ -203,6 +203,7 @@ impl Store {
             catalog,
             offset,
             decoded: offset,
+            changed_until: offset,
             unread: Bytes::new(),
             is_at_end: false,
             gap_end: None,
@@ -291,6 +292,8 @@ pub(crate) struct Replay {
     pub offset: u64,
     /// The end of the last frame.
     pub decoded: u64,
+    /// The end of the last cut, or of the last damage, which may have been one.
+    pub changed_until: u64,
     unread: Bytes,
     is_at_end: bool,
     /// Damage follows the unread bytes, up to this offset.
@@ -330,6 +333,7 @@ impl Replay {
     pub fn apply(&mut self, cut: &Cut) {
         assert!(self.parts.is_empty(), "an image never ends inside a cut");
         self.catalog.apply(cut);
+        self.changed_until = self.decoded;
         self.offset = self.decoded;
     }
 
@@ -373,6 +377,7 @@ impl Replay {
                 self.skip(self.store.damaged(format!("its catalog is lost at offset {}", self.decoded)))?;
                 self.unread.clear();
                 self.decoded = end;
+                self.changed_until = end;
             }
             if std::mem::take(&mut self.is_at_end) {
                 // Appends are atomic.

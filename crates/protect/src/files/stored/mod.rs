@@ -127,14 +127,15 @@ impl Stored {
     /// Like [`Self::open`], but gives what is left of a damaged catalog. Its reports say so.
     pub fn salvage(url: &str, options: &Options) -> Result<Option<Self>, Error> {
         let Some(store) = Store::open(url, options)? else { return Ok(None) };
-        let replay = store.load().or_else(|error| if is_damage(&error) { store.salvage() } else { Err(error) })?;
-        let store = store.skipping_damage();
-        Ok(Some(Self {
-            store,
-            options: options.clone(),
-            catalog: replay.catalog,
-            offset: Some(if replay.store.skips_damage { replay.decoded } else { replay.offset }),
-        }))
+        let (catalog, offset) = match store.load() {
+            Err(error) if is_damage(&error) => {
+                let mut replay = store.salvage()?;
+                damage::keep_members(&mut replay.catalog, url, options)?;
+                (replay.catalog, replay.decoded)
+            }
+            loaded => loaded.map(|replay| (replay.catalog, replay.offset))?,
+        };
+        Ok(Some(Self { store: store.skipping_damage(), options: options.clone(), catalog, offset: Some(offset) }))
     }
 
     fn with_catalog(&self, catalog: Catalog) -> Self {

@@ -2,21 +2,18 @@
 
 use super::{Stored, parse_all};
 use crate::error::Error;
-use crate::files::catalog::{Change, Cut};
+use crate::files::catalog::{Change, Cut, ROLLBACK_ID_MAX};
 use crate::files::entry::Kind;
 use crate::files::name::Name;
 use crate::files::store::writer::Writer;
 use crate::files::system::{now_ms, random};
 use std::collections::BTreeSet;
 
-/// A rollback claims with an ID up to this one. A start's has 64 random bits.
-const ROLLBACK_ID_MAX: u64 = u32::MAX as u64;
-
 impl Stored {
     /// Whether no start has claimed the files since a rollback did.
     #[must_use]
     pub fn is_held_by_rollback(&self) -> bool {
-        self.catalog.claim.writer <= ROLLBACK_ID_MAX
+        self.catalog.claim.is_of_rollback()
     }
 
     /// What takes this state back to `past`. The databases that were `created_later` count as deleted.

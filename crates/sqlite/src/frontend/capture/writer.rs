@@ -37,6 +37,9 @@ pub struct WriterRecord {
     /// The paths of a directory's databases that have been replicated. An empty one stands for its other files.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub members: BTreeSet<String>,
+    /// The members that were lost, and without which a program has been started.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost: BTreeSet<String>,
     /// The last rollback of the whole directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollback: Option<RollbackRecord>,
@@ -63,6 +66,8 @@ pub struct RollbackRecord {
     pub commits: BTreeMap<String, u64>,
     /// Every database and file has gone back.
     pub finished: bool,
+    /// A program has been started since it finished.
+    pub restarted: bool,
 }
 
 /// The stored parts of a directory that are missing or corrupt.

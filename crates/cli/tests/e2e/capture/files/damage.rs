@@ -185,8 +185,37 @@ fn member_of_which_nothing_is_left_is_named_unless_it_was_deleted() {
     gated.capture.stop();
     fs::remove_dir_all(place.path("replica/app/b.db")).unwrap();
     assert_eq!(lacking(&place, "URL"), ["b.db"]);
-    place.run("protect URL new/ -- true").fails(0, &["lost all of b.db"]);
+    place.sql("URL new/", "new/b.db", CREATE).fails(0, &["lost all of b.db"]);
+    let running = place.sidecar("URL new/");
+    place.run("db status --check new").fails(5, &["lost all of b.db"]);
+    running.stop();
     place.follow(place.run("db verify URL").fails(4, &["lost all of b.db"]), "dismiss").ok();
     place.run("db delete URL/a.db --yes").ok();
     place.run("db verify URL").ok();
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn damaged_catalog_lets_no_older_file_win() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/conf", "the first version");
+    place.run("protect URL data/ --files -- true").ok();
+    let snapshot = ["cuts", "files.json"].map(|name| place.path("data/.highwater").join(name));
+    let save = || snapshot.each_ref().map(|path| fs::read(path).unwrap());
+    let put_back =
+        |saved: [Vec<u8>; 2]| snapshot.iter().zip(saved).for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    let older = save();
+    write(&place, "data/conf", "second");
+    place.run("protect URL data/ -- true").ok();
+    let claim = object(&place, "", "log");
+    for slot in claim.parent().unwrap().read_dir().unwrap().flatten().filter(|slot| slot.path() >= claim) {
+        Harm::Flip.apply(&slot.path());
+    }
+    let last = save();
+    put_back(older);
+    place.run("protect URL data/ -- true").fails(1, &["machine that wrote last"]);
+    put_back(last);
+    super::disks::reboot(&place);
+    assert_eq!(place.run("protect URL data/ -- cat data/conf").ok(), "second");
+    assert_eq!(place.run("protect URL new/ -- cat new/conf").ok(), "second");
 }

@@ -8,7 +8,7 @@ use crate::capture::site::{CREATE, ROWS, insert};
 use crate::content::stock_write;
 use std::fs;
 
-fn reboot(place: &Place) {
+pub(super) fn reboot(place: &Place) {
     let record = read(place, "data/.highwater/files.json").expect("a record");
     write(place, "data/.highwater/files.json", record.replace(r#""boot":""#, r#""boot":"earlier"#));
 }
@@ -51,10 +51,15 @@ fn crash_after_an_outage_keeps_rows_edits_and_deletions_and_no_torn_file() {
 fn older_disk_gives_up_its_unsent_rows_together_with_their_files() {
     let place = Place::new(Kind::Folder);
     place.sql("URL data/ --files", "data/app.db", CREATE).ok();
-    write(&place, "data/unsent", "unsent");
     stock_write(&place.path("data/app.db"), &insert(2));
+    place.run("protect URL failed/ -- false").fails(1, &[]);
+    assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1,2\n", "no file differs");
+    write(&place, "data/unsent", "unsent");
+    stock_write(&place.path("data/app.db"), &insert(3));
+    stock_write(&place.path("data/new.db"), CREATE);
     place.run("protect URL other/ -- touch other/later").ok();
-    assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1\n");
+    assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1,2\n");
+    assert!(!place.path("data/new.db").exists());
     assert_eq!(lost(&place, "data", "unsent"), ["unsent"]);
     place.run("db export-lost data/app.db").ok();
 }

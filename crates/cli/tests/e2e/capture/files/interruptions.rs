@@ -79,6 +79,7 @@ fn start_after_a_killed_rollback_has_one_whole_state() {
 fn rollback_that_a_write_has_followed_is_reported_and_not_finished() {
     let (place, time) = place_with_history(Kind::Folder);
     kill_at_each_write(&place, &format!("db rollback URL --at {time} --yes"), |_| place.restored("URL/a.db") != "1");
+    place.run("db move URL URL-2 --yes").fails(1, &["rollback_unfinished"]);
     place.sql("URL/b.db alone.db", "alone.db", &insert(3)).ok();
     let running = place.sidecar("URL data/");
     let status = place.run("db status --check data");
@@ -96,9 +97,11 @@ fn rollback_covers_changes_that_were_never_sent() {
         let place = Place::new(kind);
         place.sql("URL data/", "data/app.db", CREATE).ok();
         let time = humantime::format_rfc3339_millis(SystemTime::now());
-        stock_write(&place.path("data/app.db"), &insert(2));
-        place.run(&format!("db rollback URL --at {time} --yes")).ok();
-        assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1\n");
+        for _ in 0..2 {
+            stock_write(&place.path("data/app.db"), &insert(2));
+            place.run(&format!("db rollback URL --at {time} --yes")).ok();
+            assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1\n");
+        }
         place.run("db export-lost data/app.db").ok();
         assert_eq!(stock(&place.path("data/app.lost.db"), ROWS), "1,2\n");
     }
@@ -111,14 +114,18 @@ fn killed_move_leaves_no_url_with_an_outdated_state() {
     let (place, _) = place_with_history(Kind::Folder);
     let mut still_open = 0;
     let kills = kill_at_each_write(&place, MOVE, |point| {
-        let old = place.sql(&format!("URL old-{point}/ --timeout-s 1"), &format!("old-{point}/a.db"), &insert(3));
-        still_open += usize::from(old.status == 0);
+        // The catalog is closed first.
+        let is_open = !String::from_utf8_lossy(&fs::read(place.path("replica/app/root")).unwrap()).contains("closed");
+        if is_open {
+            place.sql(&format!("URL old-{point}/"), &format!("old-{point}/a.db"), &insert(3)).ok();
+            still_open += 1;
+        }
         let start = || place.run(&format!("protect URL-2 new-{point}/ --must-exist -- true"));
         if start().status != 0 {
             place.run(MOVE).ok();
             start().ok();
         }
-        let expected = if old.status == 0 { LATER.replacen("1,2", "1,2,3", 1) } else { LATER.to_owned() };
+        let expected = if is_open { LATER.replacen("1,2", "1,2,3", 1) } else { LATER.to_owned() };
         assert_eq!(state(&place, &format!("new-{point}")), expected, "{point}");
         true
     });

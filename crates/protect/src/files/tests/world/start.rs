@@ -62,14 +62,8 @@ impl World {
         self.starts.lines += &lines;
         let local = Tree::from_iter(self.paths.keys().map(|path| (path.clone(), self.local(path))));
         let (stored, cuts) = (self.stored_tree(), self.stored.cuts);
-        let own = LastRun {
-            writers: vec![0],
-            cuts,
-            epoch: Some(0),
-            is_same_boot: true,
-            is_same_folder: true,
-            closed_ms: None,
-        };
+        let own =
+            LastRun { writers: vec![0], cuts, end: Some(0), is_same_boot: true, is_same_folder: true, closed_ms: None };
         let rebooted = LastRun { is_same_boot: false, ..own.clone() };
         let snapshot = self.starts.snapshot.replace((local.clone(), cuts));
         let holds = match (self.starts.random.below(5), snapshot) {
@@ -111,7 +105,7 @@ impl World {
         let paths = disk.iter().map(|(name, state)| (name.clone(), stat(state))).collect();
         let mut survey = Survey { scan: Scan { paths, ..Scan::default() }, findings };
         survey.find_deleted(&Journal::decode(&self.starts.lines));
-        let origin = origin(&self.stored, false, last.as_ref());
+        let origin = origin(&self.stored, last.as_ref());
         let plan = Plan::new(survey, origin, &BTreeSet::new());
         for name in plan.with(Action::SetAside).chain(plan.with(Action::Restore)) {
             disk.remove(name);

@@ -1,5 +1,6 @@
 //! `highwater db deployment`: shows or changes the name that a capture needs to claim a URL.
 
+use super::failure::failure;
 use super::{capture, list};
 use crate::exit::{self};
 use crate::manage::text;
@@ -30,7 +31,7 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     let Arguments { url, name, clear, json } = arguments;
     super::holder::of(url, None).contact()?;
-    let stream = record_at(url, &Options { nodes: nodes.clone(), ..Options::default() }).map_err(capture::failure)?;
+    let stream = record_at(url, &Options { nodes: nodes.clone(), ..Options::default() }).map_err(failure)?;
     let mut record = stream.read().map_err(exit::of)?;
     // A name at a mistyped URL would guard nothing.
     if record == WriterRecord::default() {

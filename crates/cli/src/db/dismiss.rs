@@ -1,6 +1,6 @@
 //! `highwater db dismiss`: accepts a vanished capture, a loss or an unfinished rollback, and changes no data.
 
-use super::capture::failure;
+use super::failure::failure;
 use super::holder::server::{connect, fetch};
 use super::{held_push, holder, whole};
 use crate::addresses::Operand;

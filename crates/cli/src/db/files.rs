@@ -1,7 +1,8 @@
 //! The part of each `db` command that covers a directory's other files.
 
-use super::capture::{failure, report};
+use super::capture::report;
 use super::each::Page;
+use super::failure::failure;
 use super::subject::Subject;
 use super::times::{show, show_window};
 use crate::exit::{self, Status};

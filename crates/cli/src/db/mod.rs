@@ -15,6 +15,7 @@ mod dismiss;
 mod each;
 mod everyday;
 mod exec;
+mod failure;
 pub(crate) mod files;
 mod follow;
 mod held_push;

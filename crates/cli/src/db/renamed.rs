@@ -1,6 +1,6 @@
 //! The old names of a directory's renamed databases. A command that wrote to their streams would bring them back.
 
-use super::capture::failure;
+use super::failure::failure;
 use super::subject::Subject;
 use anyhow::Result;
 use highwater_base::Millis;

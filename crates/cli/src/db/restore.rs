@@ -1,6 +1,6 @@
 //! Rebuilding a database from its stream, or a directory from the streams below a URL.
 
-use super::capture::failure;
+use super::failure::failure;
 use super::holder::{self, Below};
 use super::list::explain_directory;
 use super::local::disk;

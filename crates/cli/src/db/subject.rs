@@ -1,7 +1,8 @@
 //! Resolves the argument of a `db` command: a file, a directory, or the URL of either.
 
+use super::failure::failure;
 use super::local::disk;
-use super::{absolute, capture, captured, directory, holder, list, whole};
+use super::{absolute, captured, directory, holder, list, whole};
 use crate::addresses::Operand;
 use crate::exit::{self, Status};
 use anyhow::Result;
@@ -109,7 +110,7 @@ fn at_url(url: &str, options: &Options, on_unlisted: fn(&str, &anyhow::Error)) -
     }
     let mut listing = match list::below(url, options.nodes.clone()) {
         Ok(below) if below.is_database => return Ok(Some(Subject::database(None, url.to_owned()))),
-        Ok(below) if below.is_directory() => capture::listing(below),
+        Ok(below) if below.is_directory() => below.into_listing(),
         Err(error) if exit::is(&error, Status::Later) => return Err(error),
         Err(error) if exit::is(&error, Status::Wrong) && !holder.has_server() => return Err(error),
         Err(error) => {
@@ -119,7 +120,7 @@ fn at_url(url: &str, options: &Options, on_unlisted: fn(&str, &anyhow::Error)) -
         Ok(_) => return Ok(None),
     };
     let url = url.trim_end_matches('/');
-    let owners = owners_below(url, &listing, options).map_err(capture::failure)?;
+    let owners = owners_below(url, &listing, options).map_err(failure)?;
     for other in owners.iter().filter(|owner| owner.is_directory) {
         eprintln!("highwater: {} is another protected directory, and is left out", stream_url(url, &other.name));
         listing.databases.retain(|name| !Path::new(name).starts_with(&other.name));

@@ -1,6 +1,6 @@
 //! What a directory's record adds to the commands that read it: lost members, unfinished operations, and repairs.
 
-use super::capture::failure;
+use super::failure::failure;
 use super::files::options;
 use super::list;
 use anyhow::Result;

@@ -9,6 +9,7 @@ use super::local::plan::{Finding, has_new_zeros, may_follow};
 use super::name::Name;
 use super::store::reader::{Store, is_damage};
 use crate::error::Result;
+use crate::tree::exclude::is_excluded;
 use highwater_sqlite::capture::{Event, Options};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -83,8 +84,11 @@ impl Survey {
         Ok(())
     }
 
-    pub fn has_other_contents(&self) -> bool {
-        self.findings.values().any(|finding| !matches!(finding, Finding::Same | Finding::OtherAttributes))
+    /// Whether a path differs that matches none of `logs`.
+    pub fn has_other_contents(&self, logs: &[String]) -> bool {
+        let mut differing =
+            self.findings.iter().filter(|(_, it)| !matches!(it, Finding::Same | Finding::OtherAttributes));
+        differing.any(|(name, _)| !is_excluded(logs, name.path()))
     }
 
     pub fn is_directory(&self, name: &Name) -> bool {

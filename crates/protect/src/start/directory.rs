@@ -231,8 +231,12 @@ impl DirectoryStart<'_> {
         if losses.is_empty() {
             return;
         }
+        // A member that is younger than the first listing has been restored since.
+        let mut restored = self.start.databases();
+        restored.retain(|it| it.name.is_in_directory() && matches!(it.capture.started(), Started::Restored(_)));
+        let is_lost = |member: &&String| !restored.iter().any(|it| it.name.relative == **member);
         let edit = |record: &mut WriterRecord| {
-            record.lost.extend(losses.keys().cloned());
+            record.lost.extend(losses.keys().filter(is_lost).cloned());
             record.lost.retain(|member| losses.get(member) != Some(&true));
         };
         edit(record);

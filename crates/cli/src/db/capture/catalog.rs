@@ -48,15 +48,6 @@ fn typed(error: anyhow::Error) -> Error {
     }
 }
 
-pub(crate) fn listing(below: Below) -> Listing {
-    let mut listing = Listing::default();
-    listing.is_database = below.is_database;
-    listing.databases = below.databases.into_iter().map(|(name, _)| name).collect();
-    listing.catalogs = below.catalogs;
-    listing.other_streams = below.other_streams;
-    listing
-}
-
 impl Catalog for Stores {
     fn check(&self, url: &str) -> Result<Contact, Error> {
         let holder = self.holder(url);
@@ -73,7 +64,7 @@ impl Catalog for Stores {
         if let Some((_, why)) = self.refusal.get().filter(|(refused, _)| refused == url) {
             return Err(Error::Unavailable(why.clone()));
         }
-        list::below_once(url, self.nodes.clone()).map(listing).map_err(typed)
+        list::below_once(url, self.nodes.clone()).map(Below::into_listing).map_err(typed)
     }
 
     fn has_litestream_replica(&self, url: &str) -> Result<bool, Error> {

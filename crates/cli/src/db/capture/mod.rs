@@ -5,9 +5,9 @@ mod catalog;
 pub mod report;
 
 pub use arguments::{Arguments, deployment_name, require_capture};
-pub(super) use catalog::listing;
 
 use super::bucket;
+use super::failure::failure;
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_protect::supervisor::Supervisor;
@@ -40,14 +40,6 @@ pub fn run(
     let ending = highwater_protect::run(supervisor, &config, &catalog).map_err(failure)?;
     bucket::finish();
     end(ending, config.target != Target::Exec)
-}
-
-/// Gives an error its exit status.
-pub(super) fn failure(error: Error) -> anyhow::Error {
-    match error {
-        Error::Usage(_) => exit::with(Status::Wrong, error.to_string()),
-        _ => exit::of(error),
-    }
 }
 
 fn end(ending: Ending, is_protect: bool) -> Result<()> {

@@ -3,7 +3,7 @@
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_api::databases::Database;
-use highwater_protect::Contact;
+use highwater_protect::{Contact, Listing};
 use std::collections::BTreeSet;
 use std::path::Path;
 
@@ -107,6 +107,15 @@ impl Below {
     /// The relative paths of its databases and catalogs.
     pub fn members(&self) -> BTreeSet<String> {
         self.databases.iter().map(|(name, _)| name).chain(&self.catalogs).cloned().collect()
+    }
+
+    pub fn into_listing(self) -> Listing {
+        let mut listing = Listing::default();
+        listing.is_database = self.is_database;
+        listing.databases = self.databases.into_iter().map(|(name, _)| name).collect();
+        listing.catalogs = self.catalogs;
+        listing.other_streams = self.other_streams;
+        listing
     }
 
     pub fn is_directory(&self) -> bool {

@@ -5,7 +5,7 @@
 mod records;
 mod stream;
 
-use super::capture::failure;
+use super::failure::failure;
 use super::list;
 use super::names::stream_url;
 use super::{files, holder, whole};

@@ -1,6 +1,7 @@
 //! Carries a URL's deployment name to the new one, and shows there that a move has not finished.
 
-use crate::db::{capture, list, renamed};
+use crate::db::failure::failure;
+use crate::db::{list, renamed};
 use anyhow::Result;
 use highwater_protect::names::stream_url;
 use highwater_protect::ownership::{owners_below, record_at};
@@ -12,7 +13,7 @@ use std::path::Path;
 /// What a move of `url` covers, and the other protected directories below it that stay. If there is nothing else, the
 /// URL is only their common prefix, and they all move.
 pub(super) fn covered(url: &str, options: &Options) -> Result<(Listing, Vec<String>)> {
-    let mut listing = capture::listing(list::below(url, options.nodes.clone())?);
+    let mut listing = list::below(url, options.nodes.clone())?.into_listing();
     for directory in &listing.catalogs {
         let stored = crate::db::files::open(&stream_url(url, directory), options.nodes.as_ref())?;
         let is_deleted =
@@ -23,7 +24,7 @@ pub(super) fn covered(url: &str, options: &Options) -> Result<(Listing, Vec<Stri
         let old_names = renamed::old_names(url, None, options.nodes.as_ref())?;
         listing.databases.retain(|name| !old_names.contains(name));
     }
-    let owners = owners_below(url, &listing, options).map_err(capture::failure)?;
+    let owners = owners_below(url, &listing, options).map_err(failure)?;
     let others = Vec::from_iter(owners.into_iter().filter(|owner| owner.is_directory).map(|owner| owner.name));
     let mut own = listing.clone();
     own.databases.retain(|name| !others.iter().any(|other| Path::new(name).starts_with(other)));
@@ -33,7 +34,7 @@ pub(super) fn covered(url: &str, options: &Options) -> Result<(Listing, Vec<Stri
 
 /// The URLs to which an interrupted run of this move may have copied. `None` unless it has kept every start away since.
 pub(super) fn earlier_copies(from: &str, to: &str, options: &Options) -> Result<Option<Vec<String>>> {
-    let record = highwater_protect::record::read(to, options).map_err(capture::failure)?;
+    let record = highwater_protect::record::read(to, options).map_err(failure)?;
     let urls = record.transfers.iter().map(|name| stream_url(to, name).trim_end_matches('/').to_owned());
     Ok((record.moving_from.as_deref() == Some(from)).then(|| urls.collect()))
 }
@@ -74,7 +75,7 @@ pub(super) fn begin(from: &str, to: &str, is_unused: bool, options: &Options) ->
         });
         unless_forbidden(recorded.map(|()| reserves))
     };
-    carry().map_err(capture::failure)
+    carry().map_err(failure)
 }
 
 /// With `lost`, which the old directory has reported, it also records the members of the new one.
@@ -86,7 +87,7 @@ pub(super) fn end(to: &str, lost: Option<&BTreeSet<String>>, options: &Options) 
         record.members.extend(members.iter().cloned());
         record.lost.extend(lost.into_iter().flatten().cloned());
     });
-    unless_forbidden(ended).map_err(capture::failure)
+    unless_forbidden(ended).map_err(failure)
 }
 
 /// A name that the new URL has already is the later choice.

@@ -1,7 +1,7 @@
 //! Moves one stream: a database, or the catalog of the other files.
 
-use crate::db::capture::failure;
 use crate::db::capture::report;
+use crate::db::failure::failure;
 use crate::db::local::disk;
 use crate::db::privacy::Privacy;
 use crate::db::{files, whole};

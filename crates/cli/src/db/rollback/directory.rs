@@ -5,8 +5,8 @@
 use super::files::Files;
 use super::plan::Plan;
 use super::record::{Mark, Stop};
-use crate::db::capture::failure;
 use crate::db::described::Described;
+use crate::db::failure::failure;
 use crate::db::files::options;
 use crate::db::subject::Subject;
 use crate::db::times;
@@ -106,7 +106,7 @@ fn carry_out(mut plan: Plan<'_>, scratch: &Path, is_quiet: bool, attempts: u32) 
 }
 
 /// For a start. It changes nothing if something was written since the rollback, because that would be undone unasked.
-pub(in crate::db) fn finish(url: &str, nodes: Option<&Nodes>) -> Result<()> {
+pub(crate) fn finish(url: &str, nodes: Option<&Nodes>) -> Result<()> {
     let mut mark = Mark::new(url, nodes);
     let Some(earlier) = mark.read()?.filter(|earlier| !earlier.finished) else { return Ok(()) };
     let Some(subject) = Subject::directory_at(url, &options(nodes))? else { return Ok(()) };

@@ -1,6 +1,6 @@
 //! The files' part of a directory's rollback.
 
-use crate::db::capture::failure;
+use crate::db::failure::failure;
 use crate::db::files::open;
 use crate::db::subject::Subject;
 use anyhow::Result;

@@ -1,6 +1,6 @@
 //! Shows in a directory's record that a rollback is under way, so that a start can finish it.
 
-use crate::db::capture::failure;
+use crate::db::failure::failure;
 use crate::db::files::options;
 use crate::exit::{self, Status};
 use anyhow::{Result, ensure};

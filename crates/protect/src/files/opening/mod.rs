@@ -197,7 +197,7 @@ impl Opening {
         if !self.origin.keeps_unsent_commits() && self.has_run() && !self.options.adopt {
             // If another machine has changed no file and neither has this one, its rows and files still belong together.
             let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
-            self.sets_commits_aside = survey.has_other_contents() || catalog.claim.is_of_rollback();
+            self.sets_commits_aside = survey.has_other_contents(&self.config.logs) || catalog.claim.is_of_rollback();
         }
         if self.sets_commits_aside {
             let before = self.folder.locked().record.clone().unwrap_or_default().disk(&disk.root);

@@ -12,6 +12,8 @@ use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::writer::Writer;
 use crate::files::system::now_ms;
 use crate::names::stream_url;
+use crate::ownership::record_at;
+use crate::record;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Options, forget_access};
 use std::collections::HashSet;
@@ -136,6 +138,10 @@ fn delete_stream(host: &OsHost, name: &Name, is_unused: &dyn Fn() -> bool) -> Re
     let options = Options { timeout: Duration::ZERO, ..host.shared.options.clone() };
     // Responses wait during the rest, so an outage must show before.
     let stream = Store::open(&url, &options)?;
+    // A run that began in an outage has not taken it off the record, where it would count as lost.
+    if record::read(&host.shared.url, &options)?.members.contains(&name.to_string()) {
+        record_at(&host.shared.url, &options)?.update(|record| _ = record.members.remove(&name.to_string()))?;
+    }
     let delete = || {
         // Another machine may have created a database under that name.
         if !is_unused() || host.writer.is_taken_over()? {

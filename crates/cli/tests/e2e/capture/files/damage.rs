@@ -127,10 +127,13 @@ fn damage_in_a_bucket_costs_what_it_touches_until_the_writer_repairs_it() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn damage_on_a_server_is_repaired_by_the_writer() {
-    let chunk = noise(0, 16);
+    let (chunk, row) = (noise(0, 16), noise(9, 2_000));
+    let row_in_hex = String::from_iter(row.iter().map(|byte| format!("{byte:02x}")));
     // A server checks whole blocks, which small neighbours share.
-    for (bytes, may_cost) in [(&chunk[..], &FILES[..]), (b"second", &FILES)] {
+    for (bytes, may_cost) in [(&chunk[..], &FILES[..]), (b"second", &FILES), (&row[1_000..1_016], &["a.db"])] {
         let (mut place, gated) = running(Kind::Server);
+        stock_write(&place.path("data/a.db"), &format!("CREATE TABLE b AS SELECT x'{row_in_hex}' AS b"));
+        confirm(&gated);
         // A backup moves everything from the server's WAL into its data files.
         place.run(&format!("backup {} backup", place.server_url)).ok();
         place.server().terminate();
@@ -181,17 +184,22 @@ fn only_the_disk_that_wrote_last_starts_on_a_damaged_catalog_unasked() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn member_of_which_nothing_is_left_is_named_unless_it_was_deleted() {
-    let (place, gated) = running(Kind::Folder);
-    gated.capture.stop();
-    fs::remove_dir_all(place.path("replica/app/b.db")).unwrap();
-    assert_eq!(lacking(&place, "URL"), ["b.db"]);
-    place.sql("URL new/", "new/b.db", CREATE).fails(0, &["lost all of b.db"]);
-    let running = place.sidecar("URL new/");
-    place.run("db status --check new").fails(5, &["lost all of b.db"]);
-    running.stop();
-    place.follow(place.run("db verify URL").fails(4, &["lost all of b.db"]), "dismiss").ok();
-    place.run("db delete URL/a.db --yes").ok();
-    place.run("db verify URL").ok();
+    for kind in [Kind::Folder, Kind::Server] {
+        let (place, gated) = running(kind);
+        gated.capture.stop();
+        match kind {
+            Kind::Server => drop(place.run("stream delete URL/b.db --yes").ok()),
+            _ => fs::remove_dir_all(place.path("replica/app/b.db")).unwrap(),
+        }
+        assert_eq!(lacking(&place, "URL"), ["b.db"]);
+        place.sql("URL new/", "new/b.db", CREATE).fails(0, &["lost all of b.db"]);
+        let running = place.sidecar("URL new/");
+        place.run("db status --check new").fails(5, &["lost all of b.db"]);
+        running.stop();
+        place.follow(place.run("db verify URL").fails(4, &["lost all of b.db"]), "dismiss").ok();
+        place.run("db delete URL/a.db --yes").ok();
+        place.run("db verify URL").ok();
+    }
 }
 
 #[test]

@@ -5,10 +5,11 @@
 
 use crate::response;
 use axum::body::to_bytes;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{Extensions, HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use highwater_base::Lock as _;
+use highwater_pds::AccountId;
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use tokio::sync::watch;
@@ -19,7 +20,11 @@ const KEPT_MS: u64 = 30_000;
 const SUBMISSIONS_MAX: usize = 128;
 const PAGE_BYTES_MAX: usize = 256 << 10;
 
-type Page = (StatusCode, HeaderMap, Bytes);
+type Page = (StatusCode, HeaderMap, Extensions, Bytes);
+
+/// Marks a response that only this account may see.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Owner(pub AccountId);
 
 /// Marks the response to a submission that has spent nothing. It is not kept, so that a reload shows the present state.
 #[derive(Clone, Copy)]
@@ -53,9 +58,10 @@ impl Resubmissions {
         }
     }
 
-    /// Forgets every response so far. A repeat of another person's form is then handled again, which is safe.
-    pub fn forget_finished(&self) {
-        self.0.locked().retain(|submission| submission.page.borrow().is_none());
+    /// Forgets the responses so far whose [`Owner`] is this account.
+    pub fn forget_finished(&self, account: AccountId) {
+        let is_owned = |(_, _, extensions, _): &Page| extensions.get() == Some(&Owner(account));
+        self.0.locked().retain(|submission| !submission.page.borrow().as_ref().is_some_and(is_owned));
     }
 
     fn find_or_start(
@@ -83,7 +89,7 @@ impl Resubmissions {
             if is_temporary || head.extensions.get::<Repeatable>().is_some() || body.len() > PAGE_BYTES_MAX {
                 this.0.locked().retain(|submission| submission.key != key);
             }
-            sender.send_replace(Some((head.status, head.headers, body)));
+            sender.send_replace(Some((head.status, head.headers, head.extensions, body)));
         });
         page
     }

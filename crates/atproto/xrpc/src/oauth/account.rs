@@ -10,7 +10,7 @@ use crate::error::{Error, Result};
 use crate::limits::Points;
 use crate::query::Query;
 use crate::request::values::{EMAIL, EMAIL_CONFIRMED};
-use crate::resubmissions::Repeatable;
+use crate::resubmissions::{Owner, Repeatable};
 use crate::tokens::Purpose;
 use crate::{directory, handles, response, server, sync, two_factor};
 use axum::http::{HeaderValue, StatusCode, header};
@@ -122,7 +122,9 @@ fn overview(context: &Context, visitor: &Visitor, outcome: Outcome<String>) -> O
         "confirmed": context.private_text(row.id, EMAIL_CONFIRMED).is_some(),
         "two_factor": two_factor::is_on(context, row.id),
     });
-    Ok(page::account(failure.map_or(StatusCode::OK, |failure| failure.status), &values))
+    let mut page = page::account(failure.map_or(StatusCode::OK, |failure| failure.status), &values);
+    page.extensions_mut().insert(Owner(row.id));
+    Ok(page)
 }
 
 /// Applies a form, and returns the notice to show.
@@ -212,7 +214,7 @@ async fn leave(call: &Received, visitor: &Visitor, action: &str, form: &Query) -
         "The account is deleted."
     };
     // The browser's history can submit earlier forms again, whose responses show secrets.
-    call.context.resubmissions.forget_finished();
+    call.context.resubmissions.forget_finished(visitor.caller.account);
     let title = format!("Your account at {}", call.context.host.zone().host());
     let page_id = page::new_id(&call.context);
     Ok(page::render(
@@ -233,7 +235,7 @@ async fn end_all_sessions(call: &Received, visitor: &mut Visitor) -> Result<Stri
         Ok(storing.wait()?)
     });
     ending.await?;
-    call.context.resubmissions.forget_finished();
+    call.context.resubmissions.forget_finished(visitor.caller.account);
     *visitor = Visitor::new(&call.context, visitor.caller.clone())?;
     Ok("All sessions have ended. App passwords can still log in.".into())
 }

@@ -243,3 +243,23 @@ fn account_and_reset_pages_repeat_their_response() {
     home.clock.advance_seconds(31);
     assert_eq!(submit(RESET, &page, fields).status, 400, "the response is not kept");
 }
+
+/// Regression: anyone's logout made a repeated form report that the new app password already exists.
+#[test]
+fn logout_forgets_only_that_accounts_responses() {
+    let home = AuthServer::new();
+    let client = Client::local(&home, "atproto");
+    let submit = |page: &Response, fields: &Value| {
+        let hidden = json!({ "ticket": field(page, "ticket"), "page_id": field(page, "page_id") });
+        client.form("/account", &[], &with(hidden, fields))
+    };
+    let log_in = |name| {
+        submit(&home.server.get("/account"), &json!({ "identifier": home.sign_up(name).did, "password": PASSWORD }))
+    };
+    let (page, create) = (log_in("alice"), json!({ "action": "create-app-password", "name": "bot" }));
+    let first = html(&submit(&page, &create));
+    for (name, action) in [("bobby", "log-out"), ("carol", "revoke-all")] {
+        assert_eq!(submit(&log_in(name), &json!({ "action": action })).status, 200);
+        assert_eq!(html(&submit(&page, &create)), first, "{action}");
+    }
+}

@@ -117,10 +117,13 @@ impl Host {
         Subscription::new(Arc::clone(&self.shared), cursor)
     }
 
-    /// The accounts that have an event after `cursor`, each with whether one is an `#account`. `None` if some of those
+    /// The accounts that have an event after `cursor`, each with their kinds in order. `None` if some of those
     /// events have expired or cannot be read, or if they take more than one read of the largest size.
     #[must_use]
-    pub fn accounts_after(&self, cursor: u64) -> Option<std::collections::BTreeMap<highwater_pds::AccountId, bool>> {
+    pub fn accounts_after(
+        &self,
+        cursor: u64,
+    ) -> Option<std::collections::BTreeMap<highwater_pds::AccountId, Vec<highwater_pds::frame::Kind>>> {
         crate::subscription::accounts_after(&self.shared, cursor)
     }
 

@@ -299,7 +299,7 @@ impl Subscription {
 }
 
 /// See [`crate::Host::accounts_after`].
-pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeMap<AccountId, bool>> {
+pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeMap<AccountId, Vec<Kind>>> {
     let state = shared.state();
     let start = state.events.start_after(cursor)?;
     let end = state.events.end;
@@ -308,7 +308,7 @@ pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeMap<Ac
     if has_expired || end - start.offset > READ_BYTES_MAX {
         return None;
     }
-    let mut accounts = BTreeMap::new();
+    let mut accounts = BTreeMap::<_, Vec<_>>::new();
     let mut offset = start.offset;
     while offset < end {
         let mut input = Reader::new(shared.read_some(EVENTS, offset, end - offset).ok()?);
@@ -317,7 +317,7 @@ pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeMap<Ac
         while let Some(length) = complete_event_len(&input) {
             let (seq, _, account, kind, _) = decode_event(&mut input).ok()?;
             if seq.0 > cursor {
-                *accounts.entry(account).or_insert(false) |= kind == Kind::Account;
+                accounts.entry(account).or_default().push(kind);
             }
             offset += length as u64;
         }

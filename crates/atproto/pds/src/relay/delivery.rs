@@ -3,6 +3,7 @@
 //! Source: the lexicon `com.atproto.sync.getRepoStatus`, and `cmd/relay/handlers.go` of indigo.
 
 use crate::account::Position;
+use crate::frame::Kind;
 use highwater_repo::Tid;
 
 /// The outcome of `getRepoStatus` at a relay.
@@ -19,16 +20,41 @@ pub enum Lookup {
     Failed(String),
 }
 
+/// What a lookup shows of an account's unconfirmed events.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Finding {
+    /// The relay has the last commit among them, which proves that it has read past its cursor.
+    Read,
+    /// The relay needs none of them, but may have read none.
+    Unneeded,
+    /// They include a change that the lookup does not show.
+    Unknown,
+}
+
 impl Lookup {
-    /// Whether the relay needs none of an account's unconfirmed events. `has_status_event` says whether those include
-    /// an `#account`.
+    /// Judges an account's unconfirmed `events`, oldest first. `None` if the relay lacks one or the lookup failed.
     #[must_use]
-    pub fn confirms(&self, position: Option<Position>, rev: Option<Tid>, has_status_event: bool) -> bool {
+    pub fn finding(&self, position: Option<Position>, rev: Option<Tid>, events: &[Kind]) -> Option<Finding> {
+        let mut unproven = events;
         match self {
             // It has read our latest status, or reports one that we never send. So it drops the commits by choice.
-            Self::Inactive(status) if !has_status_event || status.as_deref() == Some("throttled") => true,
-            _ => Verdict::of(position, [rev, rev], self) == Verdict::Current,
+            Self::Inactive(status) if !events.contains(&Kind::Account) || status.as_deref() == Some("throttled") => {}
+            // A takedown may be the relay's own, which hides the status that it has read.
+            Self::Inactive(Some(status)) if status == "takendown" => return Some(Finding::Unknown),
+            _ if Verdict::of(position, [rev, rev], self) != Verdict::Current => return None,
+            Self::Inactive(None) => return Some(Finding::Unknown),
+            // A relay handles each account's events in order.
+            Self::Active(_) => unproven = events.rsplit(|kind| *kind == Kind::Commit).next()?,
+            _ => {}
         }
+        Some(if unproven.contains(&Kind::Identity) {
+            Finding::Unknown
+        } else if unproven.len() < events.len() {
+            Finding::Read
+        } else {
+            Finding::Unneeded
+        })
     }
 }
 
@@ -44,7 +70,7 @@ pub enum Verdict {
     Ahead,
     /// It does not know an active account.
     Missing,
-    /// The account is active in only one of the two places.
+    /// The account is active in only one of the two places, or inactive for different reasons.
     StatusDiffers,
     /// The lookup failed.
     Unknown,
@@ -57,6 +83,11 @@ impl Verdict {
     /// the lookup therefore makes the relay neither behind nor ahead.
     #[must_use]
     pub fn of(position: Option<Position>, [before, after]: [Option<Tid>; 2], lookup: &Lookup) -> Self {
+        if let (Some(Position::Inactive(here)), Lookup::Inactive(Some(there))) = (position, lookup)
+            && here.as_str() != there
+        {
+            return Self::StatusDiffers;
+        }
         match (position == Some(Position::Active), lookup) {
             (_, Lookup::Failed(_)) => Self::Unknown,
             (true, Lookup::NotFound) => Self::Missing,
@@ -98,8 +129,23 @@ mod tests {
             (Lookup::Active(None), [false, false]),
             (Lookup::NotFound, [false, false]),
         ] {
-            let confirms = |has_status_event| lookup.confirms(Some(Position::Active), rev, has_status_event);
-            assert_eq!([false, true].map(confirms), expected, "{lookup:?}");
+            let finding = |kind| lookup.finding(Some(Position::Active), rev, &[kind]);
+            let confirms = |kind| matches!(finding(kind), Some(Finding::Read | Finding::Unneeded));
+            assert_eq!([Kind::Commit, Kind::Account].map(confirms), expected, "{lookup:?}");
+        }
+    }
+
+    /// Regression: an unread handle change counted as read, because the revision and status were current.
+    #[test]
+    fn only_a_later_commit_confirms_an_identity() {
+        let rev = Some(Tid::after(None, 1, 0));
+        for (events, expected) in [
+            ([Kind::Commit, Kind::Identity], Finding::Unknown),
+            ([Kind::Identity, Kind::Sync], Finding::Unknown),
+            ([Kind::Identity, Kind::Commit], Finding::Read),
+            ([Kind::Account, Kind::Sync], Finding::Unneeded),
+        ] {
+            assert_eq!(Lookup::Active(rev).finding(Some(Position::Active), rev, &events), Some(expected));
         }
     }
 
@@ -117,6 +163,12 @@ mod tests {
             (active, Lookup::NotFound, Verdict::Missing),
             (deactivated, Lookup::Active(rev(2)), Verdict::StatusDiffers),
             (deactivated, Lookup::Inactive(None), Verdict::Current),
+            (deactivated, Lookup::Inactive(Some("deactivated".into())), Verdict::Current),
+            (
+                Some(Position::Inactive(Status::Deleted)),
+                Lookup::Inactive(Some("deactivated".into())),
+                Verdict::StatusDiffers,
+            ),
             (None, Lookup::NotFound, Verdict::Current),
             (None, Lookup::Failed("status 500".into()), Verdict::Unknown),
         ] {

@@ -7,6 +7,7 @@
 //! cursor can *rest* behind events that it has handled. A further event, the *probe*, tells that from a stall. A startup
 //! must send none, so it looks up the accounts of those events at the relay instead.
 
+use super::delivery::Finding;
 use super::introduction::Introduction;
 use super::stored::{self, Entry};
 use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS};
@@ -31,6 +32,12 @@ fn cursor_name(url: &str) -> String {
 fn stored_cursor<'a>(state: &'a State, url: &str) -> Option<Entry<'a>> {
     let earlier_name = format!("{SINGLE_USE}relay-stall.{url}");
     stored::read(state, &cursor_name(url)).or_else(|| stored::read(state, &earlier_name))
+}
+
+/// Records that every event so far is from an earlier release or a replaced server.
+pub(super) fn inherit_events(state: &State, url: &str) -> Option<ServerValue> {
+    let entry = Entry { word: "inherited", number: state.sequence.durable };
+    stored::change(state, cursor_name(url), entry).filter(|_| entry.number > 0 && stored_cursor(state, url).is_none())
 }
 
 fn stored_ahead(state: &State, url: &str) -> Option<u64> {
@@ -89,6 +96,8 @@ pub enum Check<'a> {
     HostNotFound,
     /// A transient failure.
     Failed,
+    /// Status 429, which shows that the relay is up.
+    RateLimited,
 }
 
 /// What has happened since startup, which decides what may be sent.
@@ -152,8 +161,8 @@ struct Redundant {
 enum Doubt {
     /// Every event is from an earlier release or a replaced server, which stored no cursors.
     Inherited,
-    /// Its cursor may rest, and it reports a takedown that is either its own or one whose end it has not read.
-    Takedown,
+    /// Its cursor may rest, before a change that lookups do not show.
+    Unverifiable,
 }
 
 /// What is known of one relay.
@@ -178,6 +187,12 @@ pub struct Health {
     redundant: Option<Redundant>,
     last_crawl: Option<Crawl>,
     last_check: Option<Evidence>,
+    /// Since its last report, it has accepted the latest crawl request or passed lookups after it.
+    is_up: bool,
+    /// It last reported that it has given up on this host.
+    is_offline: bool,
+    /// Its cursor has advanced since its fault began.
+    has_resumed: bool,
     check_at: Option<u64>,
     introduction: Introduction,
 }
@@ -190,16 +205,13 @@ impl Health {
         let newest = state.sequence.durable;
         let introduction = Introduction::load(state, url);
         let stored = stored_cursor(state, url);
-        let is_inherited = match stored {
-            Some(entry) => entry == Entry { word: "inherited", number: newest },
-            None => newest > 0 && introduction.may_predate_tracking(),
-        };
+        let is_inherited = stored == Some(Entry { word: "inherited", number: newest });
         // A new relay, an upgrade and a restore all begin with no event confirmed.
         let Entry { word, number: confirmed } =
             stored.filter(|entry| entry.word != "inherited").unwrap_or(Entry { word: "assumed", number: 0 });
         let banned = (word == "banned").then_some(Fault::Banned);
         let unread = (word == "unread").then_some(Fault::Unread);
-        let cursor = if word == "assumed" || confirmed == 0 {
+        let cursor = if matches!(word, "assumed" | "unreported") || confirmed == 0 {
             Cursor::Unreported
         } else if confirmed < newest {
             Cursor::MayRest(confirmed)
@@ -215,6 +227,12 @@ impl Health {
             overdue: if unread.is_some() { newest } else { 0 },
             newest,
             doubt: is_inherited.then_some(Doubt::Inherited),
+            last_check: match word {
+                "unreported" => Some(Evidence::NoCursor),
+                "silent" => Some(Evidence::Failure),
+                _ => None,
+            },
+            is_up: word == "silent",
             introduction,
             ..Self::default()
         }
@@ -235,6 +253,8 @@ impl Health {
             Some(Fault::Banned) => Entry { word: "banned", number: known },
             Some(Fault::Unread) => Entry { word: "unread", number: known },
             _ if self.doubt == Some(Doubt::Inherited) => Entry { word: "inherited", number: self.newest },
+            _ if self.is_up && self.last_check == Some(Evidence::Failure) => Entry { word: "silent", number: known },
+            _ if self.last_check == Some(Evidence::NoCursor) => Entry { word: "unreported", number: self.confirmed },
             _ if known == 0 => Entry { word: "assumed", number: self.confirmed },
             _ => Entry { word: "read", number: self.confirmed },
         };
@@ -248,16 +268,31 @@ impl Health {
         self.fault
     }
 
-    /// Why it is unknown whether a relay without a fault has the latest events. The text follows the relay's name.
+    /// Why it is unknown whether a relay without a fault has the latest events, and how to find out. The text follows
+    /// the relay's name.
     #[must_use]
     pub fn notice(&self) -> Option<&'static str> {
         if self.fault.is_some() {
             return None;
         }
-        Some(match self.doubt? {
-            Doubt::Inherited => "has not reported what it has read since this PDS was upgraded or taken over",
-            Doubt::Takedown => "has taken down an account that is active here, or has not read the end of a takedown",
-        })
+        let lacks_report = match self.last_check {
+            Some(Evidence::NoCursor) => self.newest > 0,
+            Some(Evidence::Failure) => self.confirmed < self.newest,
+            _ => false,
+        };
+        match self.doubt {
+            Some(Doubt::Inherited) => Some(
+                "has not reported what it has read since this PDS was upgraded or taken over. To find out whether it \
+                 reads, run `highwater pds announce --force`",
+            ),
+            Some(Doubt::Unverifiable) => Some(
+                "has not confirmed a change of an account's identity or status. To find out whether it reads, run \
+                 `highwater pds announce --force`",
+            ),
+            None => lacks_report.then_some(
+                "does not report what it has read. To compare the accounts with it, run `highwater pds check-relay`",
+            ),
+        }
     }
 
     /// Whether the relay is new, has read nothing, and has not been sent a crawl request since startup.
@@ -300,20 +335,34 @@ impl Health {
             self.check_at = self.check_at.or(Some(local.now + SETTLE_MS));
         } else if self.doubt.is_none() && local.now >= *self.behind_since.get_or_insert(local.now) + STALL_MS {
             self.fault = self.fault.or(Some(Fault::Unread));
+            self.overdue = self.newest;
         }
     }
 
     /// Takes the result of a crawl request. The operator may have applied a remedy, so it is checked soon.
     pub fn crawl_requested(&mut self, now: u64, result: Crawl) {
         self.last_crawl = Some(result);
+        self.is_up = result == Crawl::Accepted;
         if result == Crawl::Accepted {
             self.check_at = Some(now + SETTLE_MS);
             self.activate();
-            // The relay is alive, so it has really stopped reporting cursors.
-            if self.last_check == Some(Evidence::Failure) {
-                self.cursor = Cursor::Unreported;
-            }
             self.introduction.expect_connection(now);
+        }
+    }
+
+    /// The operator has asked for a crawl. A private relay refuses that, but may be connected and need only a probe.
+    pub fn allow_probes(&mut self, now: u64) {
+        self.phase = Phase::Active;
+        self.doubt.take_if(|doubt| *doubt == Doubt::Unverifiable);
+        self.check_at = Some(now + SETTLE_MS);
+        self.introduction.schedule_probes(now);
+    }
+
+    /// Whether a response without a cursor says less than the earlier ones, as that of a proxy does.
+    fn has_lost_method(&self, status: Option<&str>) -> bool {
+        match status {
+            None => self.cursor.seq().is_some() || self.fault == Some(Fault::Banned),
+            Some(status) => status != "banned" && self.cursor.seq() > Some(0) && self.fault == Some(Fault::Unread),
         }
     }
 
@@ -330,16 +379,17 @@ impl Health {
         let (status, cursor) = match check {
             Check::Reported(report) => (report.status.as_deref(), report.seq),
             Check::HostNotFound => (None, Some(0)),
-            Check::Failed => (None, None),
+            Check::Failed | Check::RateLimited => (None, None),
         };
-        let has_lost_method = status.is_none() && self.cursor.seq().is_some();
         let evidence = match cursor {
             Some(cursor) => Evidence::Cursor(cursor),
-            None if has_lost_method || matches!(check, Check::Failed) => Evidence::Failure,
+            None if self.has_lost_method(status) || !matches!(check, Check::Reported(_)) => Evidence::Failure,
             None => Evidence::NoCursor,
         };
         self.last_check = Some(evidence);
         let has_failed = evidence == Evidence::Failure;
+        self.is_up &= has_failed;
+        self.is_offline = status == Some("offline");
         let wanted = self.redundant.filter(|events| events.through == newest).map_or(newest, |events| events.after);
         let previous = self.cursor.seq();
         let known = previous.unwrap_or(0);
@@ -349,6 +399,7 @@ impl Health {
             Evidence::NoCursor => newest > 0 && !(local.subscribed && self.claims_to_read(status)),
         };
         let has_moved = cursor > Some(known);
+        self.has_resumed = self.fault.is_some() && (self.has_resumed || has_moved && previous.is_some());
         if let Some(cursor) = cursor {
             // After a restart, `known` is the confirmed event, which a resting cursor is below.
             let is_unprobed = cursor != known || matches!(self.cursor, Cursor::MayRest(_));
@@ -357,11 +408,12 @@ impl Health {
         }
         self.confirmed = if is_behind { cursor.unwrap_or(known) } else { newest.max(local.seq) };
         let has_new_cursor = cursor.is_some() && cursor != previous;
-        if !is_behind || has_new_cursor {
+        if !is_behind || has_new_cursor || self.is_offline && cursor.is_some() {
             self.doubt = None;
         }
         // No time counts against a relay that may have every event.
-        let is_behind = is_behind && self.doubt.is_none();
+        let may_read = local.subscribed && self.fault.is_none() && (self.is_up || matches!(check, Check::RateLimited));
+        let is_behind = is_behind && self.doubt.is_none() && !may_read;
         if let Some(passed) = self.deadline.take_if(|deadline| local.now >= deadline.at) {
             self.overdue = passed.event;
         }
@@ -382,6 +434,8 @@ impl Health {
         self.check_at = match (self.fault, is_behind) {
             (Some(_), _) => Some(local.now + BUSY_MS),
             (None, true) if cursor.is_some() => Some(local.now + SETTLE_MS),
+            // The lookups must come before the fault.
+            (None, true) if has_failed && local.now < since + STALL_MS / 2 => Some(since + STALL_MS / 2),
             (None, true) => Some(since + STALL_MS),
             // A failed check may have hidden a cursor that is behind.
             (None, false) => (has_failed || self.doubt.is_some()).then_some(local.now + BUSY_MS),
@@ -406,26 +460,39 @@ impl Health {
         (now >= self.behind_since? + STALL_MS / 2).then_some(cursor)
     }
 
-    /// After a check, the cursor that it found if that may rest but must not be probed. The caller looks up the accounts
-    /// of the later events at the relay, and calls [`Self::found_current`] if it has them all.
+    /// After a check, the last cursor if no probe can show whether the relay has read past it. The caller looks up the
+    /// accounts of the later events at the relay, and calls [`Self::looked_up`] unless it lacks one of them.
     #[must_use]
     pub fn cursor_to_look_up(&self, now: u64) -> Option<u64> {
+        if self.last_check == Some(Evidence::Failure) {
+            return (now >= self.behind_since? + STALL_MS / 2).then_some(self.cursor.seq().unwrap_or(0));
+        }
         let cursor = self.doubtful_cursor(now)?;
         (self.phase == Phase::Quiet && self.last_check == Some(Evidence::Cursor(cursor))).then_some(cursor)
     }
 
-    /// The relay has the present state of every account with an event after `cursor`.
-    pub fn found_current(&mut self, now: u64, cursor: u64) {
-        self.redundant = Some(Redundant { after: cursor, through: self.newest });
-        self.check_at = Some(now);
-    }
-
-    /// As [`Self::found_current`], except for accounts that it reports as taken down. This clears no fault.
-    pub fn found_takedown(&mut self) {
-        if self.fault.is_none() && self.phase == Phase::Quiet {
-            self.doubt = Some(Doubt::Takedown);
-            self.deadline = None;
+    /// Takes a finding for each account with an event after `cursor`. Only evidence that the relay reads ends a fault.
+    pub fn looked_up(&mut self, local: Local, cursor: u64, findings: &[Finding]) {
+        let has_read = findings.contains(&Finding::Read);
+        if self.last_check == Some(Evidence::Failure) {
+            self.is_up = true;
+            if has_read && local.subscribed {
+                self.fault.take_if(|fault| *fault == Fault::Unread);
+            }
+            return;
         }
+        let is_unknown = findings.contains(&Finding::Unknown);
+        let may_read = !self.is_offline && (self.fault.is_none() || self.has_resumed);
+        if !is_unknown && (may_read || has_read) {
+            self.redundant = Some(Redundant { after: cursor, through: self.newest });
+        } else if may_read && self.phase == Phase::Quiet {
+            self.doubt = Some(Doubt::Unverifiable);
+            self.deadline = None;
+            self.overdue = 0;
+        } else {
+            return;
+        }
+        self.check_at = Some(local.now);
     }
 
     /// The announcement of the accounts to this relay.

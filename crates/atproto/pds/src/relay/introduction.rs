@@ -5,7 +5,7 @@
 //! It has no cursor before its first event, so *probes* follow a crawl request, each one `#account` that changes nothing.
 //! No subscription prompts one, because the subscriber may be a stranger.
 
-use super::health::Check;
+use super::health::{self, Check};
 use super::stored::{self, Entry};
 use super::{BUSY_MS, DIAL_MS, Local, SETTLE_MS};
 use crate::account::{Account, AccountId, Position};
@@ -14,23 +14,36 @@ use crate::state::State;
 use crate::values::ServerValue;
 use std::cmp::Reverse;
 
-/// Set if the PDS began under a release that records its relays. Then no relay has read from an earlier release.
+/// Set once the relays that may have read from an earlier release or a replaced server are recorded. Any other is new.
 const TRACKED: &str = "relays.tracked";
 /// The probes after a crawl request.
 const PROBE_DELAYS_MS: [u64; 3] = [SETTLE_MS, 40_000, DIAL_MS];
 
-/// The value to store in a PDS that has not issued any sequence number yet.
+/// The values to store at the first startup that records relays. `urls` are the configured ones, and `has_sent` says
+/// whether this startup has added events, which are not inherited.
 #[must_use]
-pub fn start_tracking(state: &State) -> Option<ServerValue> {
-    let is_due = state.sequence.ceiling() == 0 && state.values.get(TRACKED, state.newest).is_none();
-    is_due.then(|| ServerValue { name: TRACKED.to_owned(), bytes: "true".into(), expires: None })
+pub fn start_tracking(state: &State, urls: &[String], has_sent: bool) -> Vec<ServerValue> {
+    if state.values.get(TRACKED, state.newest).is_some() {
+        return Vec::new();
+    }
+    let mut values = vec![ServerValue { name: TRACKED.to_owned(), bytes: "true".into(), expires: None }];
+    for url in urls.iter().filter(|url| Introduction::load(state, url).stage.is_none()) {
+        values.extend(stored::change(state, Stage::name(url), Entry { word: "inherited", number: 0 }));
+        if !has_sent {
+            values.extend(health::inherit_events(state, url));
+        }
+    }
+    values
+}
+
+/// After a restore an account is deactivated only until the PLC directory responds, and is announced then.
+fn is_waiting(state: &State, row: &Account) -> bool {
+    !state.private.get(row.id, RESTORED).is_empty()
 }
 
 fn hosted(state: &State) -> impl Iterator<Item = &Account> {
     state.by_did_order().filter(|row| {
-        // After a restore it is deactivated only until the PLC directory responds, and is announced then.
-        let is_waiting = !state.private.get(row.id, RESTORED).is_empty();
-        row.position().is_some() && !row.standing.erased && !row.standing.decommissioned && !is_waiting
+        row.position().is_some() && !row.standing.erased && !row.standing.decommissioned && !is_waiting(state, row)
     })
 }
 
@@ -81,7 +94,7 @@ pub struct Introduction {
     /// `None` until the relay has responded, if it may have read from an earlier release or a replaced server.
     stage: Option<Stage>,
     reach: Reach,
-    /// The active accounts at startup. A relay that counts fewer has not read from the start.
+    /// The active and waiting accounts at startup. A relay that counts fewer has not read from the start.
     active_accounts: u64,
     /// The count of subscriptions without a cursor at the last tick.
     joins_seen: u64,
@@ -99,21 +112,19 @@ impl Introduction {
     /// What a startup or a new leader knows of the relay at `url`.
     pub(super) fn load(state: &State, url: &str) -> Self {
         let is_tracked = state.values.get(TRACKED, state.newest).is_some() || state.sequence.ceiling() == 0;
-        let has_no_past = is_tracked && crate::takeover::last_account(state).is_none();
-        let stage = stored::read(state, &Stage::name(url)).map(|entry| match entry.word {
-            "known" => Stage::Known { accounts: entry.number },
-            "ahead" => Stage::Ahead,
-            _ => Stage::New,
-        });
+        let entry = stored::read(state, &Stage::name(url));
+        let stage = match entry {
+            Some(Entry { word: "inherited", .. }) => None,
+            Some(Entry { word: "known", number }) => Some(Stage::Known { accounts: number }),
+            Some(Entry { word: "ahead", .. }) => Some(Stage::Ahead),
+            Some(_) => Some(Stage::New),
+            None => is_tracked.then_some(Stage::New),
+        };
         // It may have got its first cursor since the last check, and then reconnects with that.
-        let wants_check = matches!(stage, Some(Stage::New | Stage::Ahead));
-        let active_accounts = crate::boot::live(state).count() as u64;
-        Self { stage: stage.or(has_no_past.then_some(Stage::New)), active_accounts, wants_check, ..Self::default() }
-    }
-
-    /// Whether the relay may have read from an earlier release or a replaced server, and has reported nothing since.
-    pub(super) fn may_predate_tracking(&self) -> bool {
-        self.stage.is_none()
+        let wants_check = entry.is_some() && matches!(stage, Some(Stage::New | Stage::Ahead));
+        let waiting = state.by_did_order().filter(|row| row.position().is_some() && is_waiting(state, row));
+        let active_accounts = crate::boot::live(state).chain(waiting).count() as u64;
+        Self { stage, active_accounts, wants_check, ..Self::default() }
     }
 
     /// Whether the relay has yet to hear of the accounts.
@@ -129,6 +140,11 @@ impl Introduction {
     /// The relay has accepted a crawl request.
     pub(super) fn expect_connection(&mut self, now: u64) {
         self.was_asked = true;
+        self.schedule_probes(now);
+    }
+
+    /// They are sent only while the relay knows this host and has read nothing.
+    pub(super) fn schedule_probes(&mut self, now: u64) {
         self.expected_at = PROBE_DELAYS_MS.map(|delay| now + delay).into();
     }
 
@@ -162,7 +178,7 @@ impl Introduction {
     pub fn checked(&mut self, local: Local, check: Check<'_>) {
         self.reach = Reach::No;
         let (status, cursor, count) = match check {
-            Check::Failed => {
+            Check::Failed | Check::RateLimited => {
                 self.check_from = local.now + BUSY_MS;
                 return;
             }
@@ -174,7 +190,7 @@ impl Introduction {
         if status.is_none() && cursor.is_none() {
             // The relay lacks the method, so its acceptance of a crawl request is the only evidence.
             let is_expected = self.expected_at.first().is_some_and(|at| local.now >= *at);
-            if is_expected && local.subscribed && !self.has_reported {
+            if is_expected && self.was_asked && local.subscribed && !self.has_reported {
                 self.reach = Reach::Claimed;
             }
             return;
@@ -246,11 +262,16 @@ mod tests {
     /// A PDS with ten events, which began under this release or under an earlier one.
     fn pds(is_tracked: bool) -> State {
         let mut state = State::default();
-        if let Some(value) = start_tracking(&state).filter(|_| is_tracked) {
+        if !is_tracked {
+            state.sequence.note(Seq(10));
+        }
+        for value in start_tracking(&state, &[URL.into()], false) {
             state.values.set(&value, state.newest);
         }
-        state.sequence.note(Seq(10));
-        assert_eq!(start_tracking(&state), None);
+        if is_tracked {
+            state.sequence.note(Seq(10));
+        }
+        assert_eq!(start_tracking(&state, &[URL.into()], false), []);
         state
     }
 
@@ -283,6 +304,13 @@ mod tests {
             let mut introduction = restart(&mut state, &introduction);
             assert!(!check(&mut introduction, 0, 10, 1), "also after a restart");
         }
+    }
+
+    #[test]
+    fn relay_that_is_added_after_an_upgrade_is_new() {
+        let (state, url) = (pds(false), "https://later.test");
+        assert!(check(&mut Introduction::load(&state, url), 0, 10, 1));
+        assert_eq!(health::Health::load(&state, url).notice(), None);
     }
 
     #[test]
@@ -356,7 +384,7 @@ mod tests {
 
     #[test]
     fn stored_values_match_the_golden_file() {
-        let tracked = start_tracking(&State::default());
+        let tracked = start_tracking(&State::default(), &[], false).pop();
         let stages = [Stage::New, Stage::Ahead, Stage::Known { accounts: 7 }].map(|stage| {
             Introduction { stage: Some(stage), ..Introduction::default() }.unstored(&State::default(), URL)
         });

@@ -1,5 +1,6 @@
 //! Runs the relay decisions against a model of indigo, with seeded writes, outages, strangers and restarts.
 
+use super::delivery::Finding;
 use super::health::{Check, Fault, Health};
 use super::{Crawl, Local, Monitor, Report, introduction};
 use crate::sequence::Seq;
@@ -73,12 +74,16 @@ impl World {
         self.state.sequence.note(Seq(self.events.len() as u64));
     }
 
+    fn start_tracking(&mut self) {
+        for value in introduction::start_tracking(&self.state, &[URL.into()], false) {
+            self.state.values.set(&value, self.state.newest);
+        }
+    }
+
     fn restart(&mut self) {
         let (fault, requests) = (self.health.fault(), self.requests);
+        self.start_tracking();
         self.health = Health::load(&self.state, URL);
-        if self.health.notice().is_some() {
-            self.store();
-        }
         self.is_idle = true;
         self.monitor = Monitor::new(self.local().seq, false, false);
         (self.joins, self.has_stranger, self.relay.connection) = (0, false, None);
@@ -127,9 +132,10 @@ impl World {
                 self.request_crawl();
             }
             if let Some(cursor) = self.health.cursor_to_look_up(local.now)
+                && !matches!(self.relay.condition, Condition::Down | Condition::Removed)
                 && self.relay.handled == self.events.len()
             {
-                self.health.found_current(local.now, cursor);
+                self.health.looked_up(local, cursor, &[Finding::Read]);
             }
         } else if is_introduction_due {
             self.requests += 1;
@@ -246,8 +252,7 @@ impl World {
 fn with_new_relay(seed: u64, condition: Condition) -> (World, SplitMix) {
     let mut world =
         World { seed, relay: Relay { condition, knows_host: true, ..Relay::default() }, ..World::default() };
-    let tracked = introduction::start_tracking(&world.state).expect("a new PDS");
-    world.state.values.set(&tracked, world.state.newest);
+    world.start_tracking();
     world.send(0, false);
     world.restart();
     (world, SplitMix::new(seed))
@@ -281,8 +286,7 @@ fn event_just_before_a_restart_must_be_confirmed() {
 fn every_outage_is_a_fault_and_every_relay_hears_of_each_account_once() {
     for seed in 0..200 {
         let (mut world, mut random) = (World { seed, ..World::default() }, SplitMix::new(seed));
-        let tracked = introduction::start_tracking(&world.state).expect("a new PDS");
-        world.state.values.set(&tracked, world.state.newest);
+        world.start_tracking();
         world.send(0, false);
         world.restart();
         for _ in 0..4 {

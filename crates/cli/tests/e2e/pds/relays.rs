@@ -468,3 +468,17 @@ fn announce_warns_of_a_web_page() {
     let report = operate(&server, &["announce"]);
     assert!(report["relays"][0]["message"].as_str().is_some_and(|why| why.contains("web page")), "{report}");
 }
+
+/// Regression: the advised command did nothing for a connected relay that refuses crawl requests.
+#[test]
+fn announce_probes_a_private_relay() {
+    let (folder, relay) = (folder(), Relay::start());
+    *relay.crawls_with.lock().expect("intact") = 403;
+    relay.respond_with(200, r#"{"status":"active","seq":-1}"#);
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    let account = create(&server, &[]);
+    let mut socket = subscribe(&server, "");
+    highwater(["pds", "announce", "--force", "--url", &super::base(&server)]).fails(1, &["a relay"]);
+    read_until(&mut socket, &account.did);
+}

@@ -259,7 +259,7 @@ impl PdsNode {
                 return Err(error.into());
             }
         };
-        relays::start_tracking(&host);
+        relays::start_tracking(&host, &settings.relays, boot.frames > 0);
         let relays =
             Arc::new(Relays::new(settings, host.clone(), &xrpc_options(settings, zone).public_url, &self.config.data));
         let dependencies = highwater_xrpc::Dependencies {

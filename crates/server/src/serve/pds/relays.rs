@@ -67,11 +67,6 @@ impl Relay {
     fn lock_state(&self) -> MutexGuard<'_, RelayState> {
         self.state.locked()
     }
-
-    fn describe_notice(&self) -> Option<String> {
-        let notice = self.lock_state().health.notice()?;
-        Some(format!("{notice}. To find out whether it reads, run `highwater pds announce --force`"))
-    }
 }
 
 /// The configured relays.
@@ -91,11 +86,13 @@ fn text(value: &Value) -> Option<String> {
     value.as_str().map(|text| text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect())
 }
 
-/// Records, before the first event, that no relay has read from an earlier release.
-pub(super) fn start_tracking(host: &Host) {
-    let Some(value) = host.state(introduction::start_tracking) else { return };
-    if let Err(error) = host.store_values(vec![value]) {
-        tracing::warn!(event = "relay_new", %error, "cannot record that every relay is new");
+/// Records, once, which relays may have read from an earlier release or a replaced server.
+pub(super) fn start_tracking(host: &Host, urls: &[String], has_sent: bool) {
+    let values = host.state(|state| introduction::start_tracking(state, urls, has_sent));
+    if !values.is_empty()
+        && let Err(error) = host.store_values(values)
+    {
+        tracing::warn!(event = "relay_new", %error, "cannot record which relays are new");
     }
 }
 
@@ -113,6 +110,7 @@ impl HostStatus {
         match &self.report {
             Ok(_) if self.is_unknown => Check::HostNotFound,
             Ok(_) => Check::Reported(&self.normalized),
+            Err(RelayError::Status(429)) => Check::RateLimited,
             Err(_) => Check::Failed,
         }
     }
@@ -150,11 +148,6 @@ impl Relays {
             let (this, context) = (Arc::clone(self), Arc::clone(context));
             std::thread::spawn(move || {
                 let relay = &this.relays[index];
-                // Records which events are inherited, so that a restart does not count later ones among them.
-                let health = relay.lock_state().health.clone();
-                if health.notice().is_some() {
-                    this.store(&relay.url, &health);
-                }
                 while this.host.ended().is_none() {
                     this.tick(relay, &context);
                     std::thread::sleep(TICK);
@@ -184,7 +177,7 @@ impl Relays {
             if needs_crawl {
                 self.request_crawl(relay, local);
             }
-            self.look_up_unconfirmed(relay);
+            self.look_up_unconfirmed(relay, local.subscribed);
         } else if is_introduction_due {
             // Any subscriber can prompt this check, so its failure must not affect the relay's health.
             let response = self.host_status(relay);
@@ -207,24 +200,17 @@ impl Relays {
         self.store(&relay.url, &health);
     }
 
-    /// Tells a resting cursor from a stall without sending an event.
-    fn look_up_unconfirmed(&self, relay: &Relay) {
+    /// Tells a resting or unreported cursor from a stall without sending an event.
+    fn look_up_unconfirmed(&self, relay: &Relay, subscribed: bool) {
         let Some(cursor) = relay.lock_state().health.cursor_to_look_up(self.clock.monotonic()) else { return };
         let Some(accounts) = self.host.accounts_after(cursor) else { return };
-        let mut has_takedown = false;
-        for (account, has_status_event) in accounts {
-            let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return };
-            match self.look_up(&relay.url, row.did.as_str()) {
-                Some(lookup) if lookup.confirms(row.position(), row.head.map(|head| head.rev), has_status_event) => {}
-                Some(Lookup::Inactive(Some(status))) if status == "takendown" => has_takedown = true,
-                _ => return,
-            }
-        }
-        if has_takedown {
-            relay.lock_state().health.found_takedown();
-        } else {
-            relay.lock_state().health.found_current(self.clock.monotonic(), cursor);
-        }
+        let find = |(account, events): (_, Vec<_>)| {
+            let row = self.host.state(|state| state.accounts.get(&account).cloned())?;
+            self.look_up(&relay.url, row.did.as_str())?.finding(row.position(), row.head.map(|head| head.rev), &events)
+        };
+        let Some(findings) = accounts.into_iter().map(find).collect::<Option<Vec<_>>>() else { return };
+        let local = self.local(subscribed);
+        relay.lock_state().health.looked_up(local, cursor, &findings);
     }
 
     fn probe(&self, relay: &Relay) {
@@ -364,7 +350,14 @@ impl Relays {
         let subscribed = !self.host.status().subscribers.is_empty();
         let now = self.host.now();
         let events = self.host.state(|state| events_in_last_hour(&state.events, now));
-        Some(format!("{fault}. {}", fault.advice(&self.data, subscribed, events, self.host.options().account_limit)))
+        let advice = fault.advice(&self.data, subscribed, events, self.host.options().account_limit);
+        let has_refused = relay.lock_state().outcome.as_ref().is_some_and(|last| last.outcome == "refused");
+        if fault == Fault::Unread && has_refused {
+            return Some(format!(
+                "{fault}. It refuses crawl requests, so first ask its operator to connect it to this PDS. {advice}"
+            ));
+        }
+        Some(format!("{fault}. {advice}"))
     }
 
     fn log_changes(&self, relay: &str, before: &Report, report: &Report) {
@@ -444,7 +437,11 @@ impl Announcer for Relays {
         let announce = |relay: &Relay| {
             let ago = relay.lock_state().accepted_ms.map(|at| self.clock.wall().0.saturating_sub(at));
             let Some(ago) = ago.filter(|ago| *ago < CRAWL_MS && !force) else {
-                return self.request_crawl(relay, self.local(!host.status().subscribers.is_empty()));
+                let outcome = self.request_crawl(relay, self.local(!host.status().subscribers.is_empty()));
+                if outcome.outcome == "refused" {
+                    relay.lock_state().health.allow_probes(self.clock.monotonic());
+                }
+                return outcome;
             };
             let message = Some(format!("crawl requested {} s ago; use --force to repeat", ago / 1_000));
             CrawlOutcome { url: relay.url.clone(), outcome: "recent", message }
@@ -466,7 +463,7 @@ impl Announcer for Relays {
         if rehearsal::check().is_err() {
             return Vec::new();
         }
-        let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, relay.describe_notice()?));
+        let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, relay.lock_state().health.notice()?));
         self.relays.iter().filter_map(describe).collect()
     }
 

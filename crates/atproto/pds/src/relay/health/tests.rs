@@ -1,6 +1,9 @@
 //! Tests the verdict on a relay, and what is stored of it.
 
 use super::*;
+use crate::relay::introduction::start_tracking;
+
+const URL: &str = "https://relay.test";
 
 fn at(second: u64) -> Local {
     Local { now: second * 1_000, seq: 10, subscribed: true }
@@ -78,7 +81,6 @@ fn cursor_that_stops_short_is_probed_once() {
 
 #[test]
 fn cursors_match_the_golden_file_and_outlast_a_restart() {
-    const URL: &str = "https://relay.test";
     let (mut health, mut state, mut lines) = (Health::default(), State::default(), Vec::new());
     let line = |value: &ServerValue| format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
     lines.push(line(&health.unstored_values(&state, URL)[0]));
@@ -100,7 +102,6 @@ fn cursors_match_the_golden_file_and_outlast_a_restart() {
 
 #[test]
 fn problems_in_the_earlier_format_outlast_an_upgrade() {
-    const URL: &str = "https://relay.test";
     let lines = include_str!("../../../golden/relay-stalls-1.txt").lines();
     for (line, fault) in lines.zip([None, Some(Fault::Unread), Some(Fault::Banned)]) {
         let (name, text) = line.split_once(' ').expect("a name and a value");
@@ -153,15 +154,63 @@ fn remedy_names_the_highest_cursor_that_was_ahead_even_during_a_ban() {
     assert_eq!(check(&mut health, 120, "idle", Some(15)), Some(Fault::Ahead(20)));
 }
 
-#[test]
-fn relay_that_drops_the_method_recovers_with_an_accepted_crawl_request() {
-    let (mut health, no_method) = (Health::default(), Report::default());
+fn restart(health: &Health) -> Health {
+    let mut state = State::default();
+    state.sequence.note(crate::sequence::Seq(10));
+    for value in health.unstored_values(&state, URL) {
+        state.values.set(&value, state.newest);
+    }
+    Health::load(&state, URL)
+}
+
+fn stalled() -> Health {
+    let mut health = Health::default();
     check(&mut health, 0, "active", Some(4));
-    health.checked(at(60), 10, Check::Reported(&no_method));
-    assert_eq!(health.fault(), Some(Fault::Unread));
-    health.crawl_requested(61_000, Crawl::Accepted);
-    health.checked(at(66), 10, Check::Reported(&no_method));
-    assert_eq!(health.fault(), None);
+    assert_eq!(check(&mut health, 60, "active", Some(4)), Some(Fault::Unread));
+    health
+}
+
+/// Regression: a 403 from `getHostStatus` and an accepted crawl request ended a stall.
+#[test]
+fn accepted_crawl_request_ends_no_stall() {
+    let active = Report { status: Some("active".into()), ..Report::default() };
+    for outcome in [Check::Reported(&Report::default()), Check::Reported(&active), Check::Failed] {
+        let mut health = stalled();
+        for second in [120, 180, 240] {
+            health.checked(at(second), 10, outcome);
+            assert_eq!(health.fault(), Some(Fault::Unread), "{outcome:?}");
+            health.crawl_requested(second * 1_000, Crawl::Accepted);
+        }
+    }
+}
+
+#[test]
+fn live_relay_without_a_cursor_is_a_notice() {
+    let empty = Report::default();
+    for (cursor, outcome) in
+        [(Some(4), Check::Failed), (Some(4), Check::Reported(&empty)), (None, Check::Reported(&empty))]
+    {
+        let mut health = Health::default();
+        check(&mut health, 0, "active", cursor);
+        health.take_introduction(1);
+        health.crawl_requested(0, Crawl::Accepted);
+        for second in [5, 65, 300] {
+            health.checked(at(second), 10, outcome);
+            assert!(health.fault().is_none() && health.notice().is_some(), "{outcome:?}");
+        }
+        assert!(restart(&health).notice().is_some());
+        assert_eq!((check(&mut health, 360, "active", Some(10)), health.notice()), (None, None));
+    }
+}
+
+/// Regression: the check that a stranger prompted took the first cursor for progress.
+#[test]
+fn first_cursor_that_is_behind_ends_no_fault() {
+    let mut health = restart(&Health::default());
+    for second in [0, 60] {
+        health.tick(Local { subscribed: false, ..at(second) }, 10);
+    }
+    assert_eq!(check(&mut health, 70, "active", Some(4)), Some(Fault::Unread));
 }
 
 #[test]
@@ -176,10 +225,9 @@ fn another_subscriber_does_not_stand_in_for_the_relay() {
 
 #[test]
 fn inherited_events_match_the_golden_file() {
-    const URL: &str = "https://relay.test";
     let mut state = State::default();
     state.sequence.note(crate::sequence::Seq(10));
-    let value = Health::load(&state, URL).unstored_values(&state, URL).remove(0);
+    let value = start_tracking(&state, &[URL.into()], false).remove(2);
     let line = format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
     assert_eq!(line, include_str!("../../../golden/relay-inherited-1.txt"));
 }
@@ -191,7 +239,7 @@ fn takedown_behind_a_resting_cursor_is_a_notice_until_a_probe_decides() {
         let mut health = Health { phase: Phase::Unchecked, newest: 10, ..Health::default() };
         check(&mut health, 0, "active", Some(9));
         assert_eq!(health.cursor_to_look_up(30_000), Some(9));
-        health.found_takedown();
+        health.looked_up(at(30), 9, &[Finding::Unknown]);
         for second in [60, 600] {
             assert_eq!(check(&mut health, second, "active", Some(9)), None);
             assert!(health.notice().is_some() && !health.take_probe(second * 1_000));
@@ -200,5 +248,55 @@ fn takedown_behind_a_resting_cursor_is_a_notice_until_a_probe_decides() {
         assert_eq!(check(&mut health, 700, "active", Some(9)), None);
         assert!(health.take_probe(730_000));
         assert_eq!((check(&mut health, 760, "active", Some(cursor)), health.notice()), (fault, None));
+    }
+}
+
+#[test]
+fn unconfirmed_relays_match_the_golden_file() {
+    let mut state = State::default();
+    state.sequence.note(crate::sequence::Seq(10));
+    let mut values = start_tracking(&state, &[URL.into()], true);
+    for outcome in [Check::Failed, Check::Reported(&Report::default())] {
+        let mut health = Health::default();
+        health.crawl_requested(0, Crawl::Accepted);
+        health.checked(at(5), 10, outcome);
+        values.extend(health.unstored_values(&state, URL));
+    }
+    let lines = values.iter().map(|value| format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes)));
+    assert_eq!(String::from_iter(lines), include_str!("../../../golden/relay-unconfirmed-1.txt"));
+}
+
+/// Regression: after a restart, lookups that showed no difference ended a stall.
+#[test]
+fn lookups_end_a_fault_only_if_the_relay_has_read() {
+    let report = Report { status: Some("active".into()), seq: Some(4), accounts: None };
+    for outcome in [Check::Reported(&report), Check::Reported(&Report::default()), Check::RateLimited] {
+        for finding in [Finding::Unknown, Finding::Unneeded, Finding::Read] {
+            let mut health = restart(&stalled());
+            health.checked(at(0), 10, outcome);
+            assert_eq!(health.cursor_to_look_up(60_000), Some(4));
+            health.looked_up(at(60), 4, &[finding]);
+            health.checked(at(120), 10, outcome);
+            assert_eq!(health.fault().is_none(), finding == Finding::Read, "{outcome:?} {finding:?}");
+        }
+    }
+}
+
+#[test]
+fn offline_relay_gets_no_benefit_of_the_doubt() {
+    let mut health = restart(&Health::default());
+    check(&mut health, 0, "offline", Some(9));
+    health.looked_up(at(30), 9, &[Finding::Unknown]);
+    assert_eq!(check(&mut health, 60, "offline", Some(9)), Some(Fault::Unread));
+}
+
+#[test]
+fn rate_limited_check_is_a_notice_while_the_relay_may_be_connected() {
+    for subscribed in [true, false] {
+        let mut health = Health::default();
+        for second in [0, 60, 300] {
+            health.checked(Local { subscribed, ..at(second) }, 10, Check::RateLimited);
+        }
+        assert_eq!([health.notice().is_some(), health.fault().is_none()], [subscribed; 2]);
     }
 }

@@ -48,7 +48,8 @@ pub struct Buckets {
     rekeyed: Mutex<Vec<(StreamLocation, Arc<Connection>)>>,
     /// All handles on a stream share what the process remembers of it.
     streams: Arc<Mutex<BTreeMap<StreamLocation, Arc<Stream>>>>,
-    upkeep: Once,
+    has_upkeep: AtomicBool,
+    upkeep_warning: Once,
     allows_bursts: AtomicBool,
 }
 
@@ -63,7 +64,8 @@ impl Buckets {
             connections,
             rekeyed,
             streams,
-            upkeep: Once::new(),
+            has_upkeep: AtomicBool::new(false),
+            upkeep_warning: Once::new(),
             allows_bursts,
         }));
         backend::install(buckets);
@@ -128,7 +130,11 @@ impl Buckets {
             .clone())
     }
 
+    /// Does nothing if the thread runs.
     fn start_upkeep(&self) {
+        if self.has_upkeep.swap(true, Ordering::Relaxed) {
+            return;
+        }
         let streams = self.streams.clone();
         let run = move || {
             loop {
@@ -147,7 +153,10 @@ impl Buckets {
             }
         };
         if let Err(error) = std::thread::Builder::new().name("highwater-bucket".into()).spawn(run) {
-            (self.settings.warn)(&format!("small objects will not be packed, nor lost ones noticed: {error}"));
+            self.has_upkeep.store(false, Ordering::Relaxed);
+            let text =
+                format!("small objects are not packed, nor lost ones noticed, until a thread can start: {error}");
+            self.upkeep_warning.call_once(|| (self.settings.warn)(&text));
         }
     }
 
@@ -240,12 +249,13 @@ fn owned(streams: &Mutex<BTreeMap<StreamLocation, Arc<Stream>>>) -> Vec<Arc<Stre
 
 impl backend::Buckets for Buckets {
     fn open(&self, url: &str, timeout: Duration) -> Arc<dyn Backend> {
-        self.upkeep.call_once(|| self.start_upkeep());
+        self.start_upkeep();
         Arc::new(Handle { stream: self.stream(url), timeout })
     }
 
     fn needs_repair(&self, url: &str) -> bool {
-        self.stream(url).is_ok_and(|stream| stream.needs_repair())
+        // Only that thread finds damage, and an earlier start of it may have failed.
+        self.stream(url).inspect(|_| self.start_upkeep()).is_ok_and(|stream| stream.needs_repair())
     }
 
     fn audit_once(&self, url: &str) {

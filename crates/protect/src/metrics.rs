@@ -69,7 +69,7 @@ pub(crate) fn serve(listener: TcpListener, captures: Arc<Captures>, waits: Arc<W
     listener.set_nonblocking(true)?;
     let listener = runtime.block_on(async { tokio::net::TcpListener::from_std(listener) })?;
     let serve = move || drop(runtime.block_on(axum::serve(listener, router).into_future()));
-    std::thread::Builder::new().name("metrics".into()).spawn(serve)?;
+    std::thread::Builder::new().name("metrics".into()).spawn(serve).map_err(Error::no_thread)?;
     Ok(())
 }
 

@@ -34,6 +34,16 @@ pub struct Server {
     url: String,
 }
 
+/// What a proxy sends in place of a listing while its server restarts.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{url}: status {status}, which is not from a Highwater server; check the URL, and that its proxy reaches the server"
+)]
+pub(crate) struct ProxyResponse {
+    url: String,
+    status: u16,
+}
+
 impl Server {
     pub fn new(target: &Target) -> Result<Self> {
         Self::with_options(target, Options::from_environment())
@@ -98,13 +108,8 @@ impl Server {
         let problem = serde_json::from_slice(&answer.body)
             .map(|Problem { code, detail, .. }| ErrorBody { code, message: detail });
         let body = ErrorBody::parse(&answer.body).or(problem.ok());
-        // A proxy sends these while its server restarts, which a start must take for an outage.
         if body.is_none() && matches!(answer.status, 404 | 502 | 504) && path.starts_with("/v1/databases?") {
-            let text = format!(
-                "{url}: status {}, which is not from a Highwater server; check the URL, and that its proxy reaches the server",
-                answer.status
-            );
-            return Err(exit::with(Status::Later, text));
+            return Err(ProxyResponse { url: url.to_string(), status: answer.status }.into());
         }
         let said = match body {
             Some(ErrorBody { code, message }) if message.is_empty() => code,

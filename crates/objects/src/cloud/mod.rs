@@ -11,6 +11,7 @@ mod attempt;
 mod azure;
 mod databases;
 mod environment;
+mod expected;
 mod failure;
 mod files;
 mod google;

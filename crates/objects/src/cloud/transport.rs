@@ -2,6 +2,7 @@
 
 use super::attempt::{self, Mode};
 use super::environment::is_true;
+use super::expected::Expected;
 use super::failure::{ErrorBody, Seen};
 use super::link::{BUFFERED_BYTES_MAX, BYTES_PER_SECOND_MIN, Link, RECHECK_INTERVAL};
 use super::upload::Upload;
@@ -257,7 +258,13 @@ impl Transport {
         let deadline = Box::pin(sleep(timeout));
         let watched = |body| HttpResponseBody::new(Download { body, in_flight, timeout, deadline });
         let response = hyper::Response::from(response).map(watched);
-        if is_success { Ok(response) } else { read_refusal(response).await }
+        if !is_success {
+            return read_refusal(response).await;
+        }
+        match Expected::of(&head.method, &head.uri) {
+            Some(expected) => expected.require(response).await,
+            None => Ok(response),
+        }
     }
 }
 
@@ -305,9 +312,9 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     /// Downloads 40 bytes, of which the server sends `count`, one every 50 ms. The timeout is half of that time.
-    async fn download(count: usize) -> Result<Bytes, HttpError> {
+    async fn download(query: &str, count: usize) -> Result<Bytes, HttpError> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
+        let url = format!("http://{}/?{query}", listener.local_addr().unwrap());
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.read_u8().await.unwrap();
@@ -326,9 +333,17 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn other_body_is_no_empty_listing() {
+        drop(rustls::crypto::ring::default_provider().install_default());
+        let (s3, azure) =
+            tokio::join!(download("list-type=2&prefix=a", 40), download("restype=container&comp=list", 40));
+        assert_eq!([s3, azure].map(|listing| listing.unwrap_err().kind()), [HttpErrorKind::Unknown; 2]);
+    }
+
+    #[tokio::test]
     async fn only_a_stalled_download_times_out() {
         drop(rustls::crypto::ring::default_provider().install_default());
-        let (slow, stalled) = tokio::join!(download(40), download(2));
+        let (slow, stalled) = tokio::join!(download("", 40), download("", 2));
         assert_eq!(slow.unwrap().len(), 40);
         assert_eq!(stalled.unwrap_err().kind(), HttpErrorKind::Timeout);
     }

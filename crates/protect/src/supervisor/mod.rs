@@ -4,6 +4,7 @@
 
 mod descendants;
 
+use crate::error::Error;
 use crate::platform;
 use descendants::Descendants;
 use highwater_base::Lock as _;
@@ -74,7 +75,9 @@ impl Supervisor {
         };
         let phase = Arc::new(Mutex::new(Phase::Preparing));
         let shared = phase.clone();
-        std::thread::Builder::new().name("signals".into()).spawn(move || handle_signals(&signals, &shared))?;
+        let spawned =
+            std::thread::Builder::new().name("signals".into()).spawn(move || handle_signals(&signals, &shared));
+        spawned.map_err(|error| io::Error::new(error.kind(), Error::no_thread(error)))?;
         // A sandbox may forbid it. Orphans are then known only from earlier listings.
         drop(platform::adopt_orphans());
         Ok(Self { phase, signals, environment: Vec::new() })

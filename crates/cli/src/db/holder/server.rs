@@ -3,7 +3,7 @@
 use super::interface::{Below, Holder, unusable_new_key};
 use crate::exit::{self, Status};
 use crate::manage::arguments::Target;
-use crate::manage::{Server, segment};
+use crate::manage::{ProxyResponse, Server, segment};
 use crate::{addresses, nodes, response, values};
 use anyhow::{Result, ensure};
 use highwater_api::databases::{Database, DatabasePage};
@@ -62,7 +62,8 @@ impl Holder for OnServer<'_> {
         }
         let mut below =
             Below { is_database: false, databases: Vec::new(), other_streams: None, catalogs: BTreeSet::new() };
-        for database in fetch(&server, path)?.into_iter().filter(|database| !database.deleted) {
+        for database in fetch(&server, path).map_err(proxy_as_outage)?.into_iter().filter(|database| !database.deleted)
+        {
             below.is_database |= database.path == path;
             let Some(name) = database.path.strip_prefix(path).and_then(|rest| rest.strip_prefix('/')) else { continue };
             // The name becomes a file's, and must stay inside its directory.
@@ -86,6 +87,11 @@ impl Holder for OnServer<'_> {
     fn url_of_listed(&self, database: &Database) -> String {
         addresses::stream_url(&database.path, values::url(self.url).split("/v1/stream").next().unwrap_or_default())
     }
+}
+
+/// A start or a restore must not go on without the directory's members.
+fn proxy_as_outage(error: anyhow::Error) -> anyhow::Error {
+    if error.is::<ProxyResponse>() { exit::with(Status::Later, error.to_string()) } else { error }
 }
 
 /// Explains a 404, which means that the server has no route for listing databases.

@@ -1,0 +1,84 @@
+//! Tells a provider's success from the web page of a proxy, which may have status 200 too.
+//!
+//! The library takes any XML or HTML for an empty listing, and any response with an `ETag` for a finished upload.
+
+use hyper::{Method, Uri};
+use object_store::client::{HttpError, HttpErrorKind, HttpResponse};
+use quick_xml::{Reader, events::Event};
+
+/// The responses that no checksum covers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Expected {
+    Listing,
+    Receipt,
+}
+
+impl Expected {
+    pub fn of(method: &Method, uri: &Uri) -> Option<Self> {
+        if method == Method::PUT {
+            return Some(Self::Receipt);
+        }
+        uri.query()?.split('&').any(|pair| matches!(pair, "list-type=2" | "comp=list")).then_some(Self::Listing)
+    }
+
+    pub async fn require(self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+        let (head, body) = response.into_parts();
+        let body = body.bytes().await?;
+        if !self.accepts(&body) {
+            let text = "the response is not a bucket's; check the endpoint and any proxy before it";
+            return Err(HttpError::new_boxed(HttpErrorKind::Unknown, text.into()));
+        }
+        Ok(HttpResponse::from_parts(head, body.into()))
+    }
+
+    fn accepts(self, body: &[u8]) -> bool {
+        let root = root_element(body).unwrap_or_default();
+        match self {
+            // Providers differ in the rest of the name. A wrong endpoint can list the account's buckets instead.
+            Self::Listing => {
+                root == "enumerationresults" || (root.contains("list") && root != "listallmybucketsresult")
+            }
+            Self::Receipt => root != "html" && root != "error",
+        }
+    }
+}
+
+/// In lower case.
+fn root_element(body: &[u8]) -> Option<String> {
+    let mut reader = Reader::from_reader(body);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) | Event::Empty(tag) => {
+                return Some(String::from_utf8_lossy(tag.local_name().as_ref()).to_lowercase());
+            }
+            Event::DocType(name) if name.eq_ignore_ascii_case(b"html") => return Some("html".to_owned()),
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn web_page_is_neither_a_listing_nor_a_receipt() {
+        for (body, expected) in [
+            ("<?xml version='1.0'?>\n<ListBucketResult xmlns='s3'></ListBucketResult>", [true, true]),
+            ("<s3:ListObjectsV2Output/>", [true, true]),
+            ("\u{feff}<?xml version='1.0'?><EnumerationResults/>", [true, true]),
+            ("", [false, true]),
+            ("<ListAllMyBucketsResult/>", [false, true]),
+            ("<HTML>Back soon</HTML>", [false, false]),
+            ("<!doctype html><title>Log in</title>", [false, false]),
+            ("<Error><Code>InternalError</Code></Error>", [false, false]),
+        ] {
+            assert_eq!(
+                [Expected::Listing, Expected::Receipt].map(|it| it.accepts(body.as_bytes())),
+                expected,
+                "{body}"
+            );
+        }
+    }
+}

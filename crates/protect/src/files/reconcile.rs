@@ -7,7 +7,7 @@ use super::entry::{Kind, Stat};
 use super::local::disk::Disk;
 use super::local::folder::Folder;
 use super::local::install::Install;
-use super::local::plan::{Action, Finding, Origin, decide};
+use super::local::plan::{Action, Finding, Origin};
 use super::name::Name;
 use super::store::reader::Store;
 use super::survey::Survey;
@@ -44,9 +44,8 @@ impl Plan {
     pub fn new(survey: Survey, origin: Origin, own: &BTreeSet<String>) -> Self {
         let mut actions = BTreeMap::new();
         for (name, finding) in &survey.findings {
-            let changed_ms = survey.scan.paths.get(name).map_or(0, |stat| stat.stamp.changed_ms());
             let is_own = *finding == Finding::Extra && own.contains(&name.to_string());
-            let action = decide(if is_own { Origin::Unknown } else { origin.for_change_at(changed_ms) }, *finding);
+            let action = survey.action(name, if is_own { Origin::Unknown } else { origin });
             // A file or a link has taken the place of a folder above it, and stays.
             let is_replacement = |it: Name| actions.get(&it) == Some(&Action::Upload) && !survey.is_directory(&it);
             if action != Action::Restore || !name.ancestors().any(is_replacement) {

@@ -5,7 +5,7 @@ use super::entry::{CHUNK_BYTES_MAX, Content, Kind, Pinned as _, hash, ranges};
 use super::local::disk::{Disk, Scan};
 use super::local::index::Index;
 use super::local::journal::Journal;
-use super::local::plan::{Finding, has_new_zeros, may_follow};
+use super::local::plan::{Action, Finding, Origin, decide, has_new_zeros, may_follow};
 use super::name::Name;
 use super::store::reader::{Store, is_damage};
 use crate::error::Result;
@@ -82,6 +82,16 @@ impl Survey {
             }
         }
         Ok(())
+    }
+
+    /// Whether a start puts an earlier version of a file back, which may name the files that were deleted since.
+    pub fn reverts_a_file(&self, origin: Origin) -> bool {
+        self.findings.keys().any(|name| self.action(name, origin) == Action::SetAside)
+    }
+
+    pub fn action(&self, name: &Name, origin: Origin) -> Action {
+        let changed_ms = self.scan.paths.get(name).map_or(0, |stat| stat.stamp.changed_ms());
+        decide(origin.for_change_at(changed_ms), self.findings[name])
     }
 
     /// Whether a path differs that matches none of `logs`.

@@ -38,9 +38,13 @@ impl Journal {
         journal
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.deleted.is_empty()
+    }
+
     /// Whether the path, or a folder above it, was seen to go.
     pub fn has(&self, name: &Name) -> bool {
-        !self.deleted.is_empty() && name.ancestors().any(|it| self.deleted.contains_key(&it))
+        !self.is_empty() && name.ancestors().any(|it| self.deleted.contains_key(&it))
     }
 
     pub fn note_event(&mut self, name: Name, pass: u64) {

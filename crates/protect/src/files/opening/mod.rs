@@ -17,6 +17,7 @@ use crate::files::handover::Handover;
 use crate::files::local::disk::{Disk, Scan};
 use crate::files::local::folder::{Folder, Position, Record};
 use crate::files::local::index::Index;
+use crate::files::local::journal::Journal;
 use crate::files::local::plan::{self, Action, Finding, Origin, decide};
 use crate::files::losses;
 use crate::files::name::Name;
@@ -155,6 +156,22 @@ impl Opening {
         }
     }
 
+    /// A reverted index or manifest needs the files that it names. The journal goes first, so that a start which is
+    /// interrupted after the revert does not apply it later.
+    fn cancel_deletions_if_reverting(&self, databases: &BTreeSet<Name>, replay: &Replay) -> Result<()> {
+        if !matches!(self.origin, Origin::Crashed { .. }) || self.barrier.journal.locked().is_empty() {
+            return Ok(());
+        }
+        let disk = &self.barrier.disk;
+        let mut survey = Survey::of(disk, databases, &replay.catalog, &self.index, &self.options)?;
+        survey.find_later(disk, &replay.store, &replay.catalog)?;
+        if survey.reverts_a_file(self.origin) {
+            self.folder.locked().remove_journal();
+            *self.barrier.journal.locked() = Journal::default();
+        }
+        Ok(())
+    }
+
     fn own_paths(&self) -> BTreeSet<String> {
         self.folder.locked().record.as_ref().map(|record| record.own.clone()).unwrap_or_default()
     }
@@ -180,7 +197,7 @@ impl Opening {
         local: &BTreeSet<PathBuf>,
         unsent: &BTreeSet<PathBuf>,
     ) -> Result<BTreeSet<PathBuf>> {
-        let Some(Replay { catalog, .. }) = &self.replay else { return Ok(BTreeSet::new()) };
+        let Some(replay @ Replay { catalog, .. }) = &self.replay else { return Ok(BTreeSet::new()) };
         let disk = &self.barrier.disk;
         // A lost volume, or a database that was restored alone, must not delete everything else.
         let has_files =
@@ -207,6 +224,7 @@ impl Opening {
             }
         }
         self.resume_journal(local.is_empty() && !all.is_empty());
+        self.cancel_deletions_if_reverting(&self.names(all), replay)?;
         for name in self.names(all) {
             let (file, was_deleted) = (disk.path(&name), self.barrier.journal.locked().has(&name));
             let finding = if was_deleted { Finding::Deleted } else { Finding::Missing };

@@ -13,11 +13,12 @@ pub(super) fn reboot(place: &Place) {
     write(place, "data/.highwater/files.json", record.replace(r#""boot":""#, r#""boot":"earlier"#));
 }
 
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn crash_after_an_outage_keeps_rows_edits_and_deletions_and_no_torn_file() {
+const DELETED: [&str; 3] = ["job", "folder", "tenant.db"];
+
+/// Restores what the start has stored to `copy`. `unsent` are further changes before the crash, which must not stay.
+fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
     let mut place = Place::new(Kind::Server);
-    for name in ["page", "job", "vanished", "zeroed", "folder/moved"] {
+    for name in ["page", "job", "vanished", "zeroed", "manifest", "folder/moved"] {
         write(&place, &format!("data/{name}"), "old");
     }
     stock_write(&place.path("data/tenant.db"), CREATE);
@@ -33,17 +34,39 @@ fn crash_after_an_outage_keeps_rows_edits_and_deletions_and_no_torn_file() {
     confirm(&gated);
     drop(gated);
     fs::remove_file(place.path("data/vanished")).unwrap();
-    write(&place, "data/zeroed", [noise(1, 4_096), vec![0; 4_096]].concat());
+    for (name, bytes) in unsent {
+        write(&place, &format!("data/{name}"), bytes);
+    }
     reboot(&place);
     place.set_down(false);
     let start = place.sql("URL data/", "data/app.db", ROWS);
     assert_eq!(start.ok(), "1,2\n");
-    start.fails(0, &["are restored: vanished.", ": zeroed"]);
+    start.fails(0, &["are restored: ", "vanished"]);
+    for (name, _) in unsent {
+        start.fails(0, &[&format!(": {name}")]);
+    }
     place.run("db restore URL copy/").ok();
     assert_eq!(tree(&place.path("copy")), tree(&place.path("data")));
     let names = ["page", "vanished", "zeroed", "renamed/moved"];
     assert_eq!(names.map(|name| read(&place, &format!("copy/{name}")).unwrap()), ["new", "old", "old", "old"]);
-    assert!(!["job", "folder", "tenant.db"].iter().any(|name| place.path("copy").join(name).exists()));
+    place
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn crash_after_an_outage_keeps_rows_edits_and_deletions() {
+    let place = crash_after_an_outage(&[]);
+    assert_eq!(DELETED.map(|name| place.path("copy").join(name).exists()), [false; 3]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn reverted_file_returns_with_the_deleted_files_that_it_may_name() {
+    for unsent in [("zeroed", [noise(1, 4_096), vec![0; 4_096]].concat()), ("manifest", b"2".to_vec())] {
+        let place = crash_after_an_outage(&[unsent]);
+        assert_eq!(read(&place, "copy/manifest").unwrap(), "old");
+        assert_eq!(DELETED.map(|name| place.path("copy").join(name).exists()), [true; 3]);
+    }
 }
 
 #[test]

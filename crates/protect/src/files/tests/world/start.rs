@@ -74,12 +74,18 @@ impl World {
             _ => {
                 let mut disk = local.clone();
                 let harmed = self.starts.crash(&mut disk, &stored);
-                let (tree, keeps_rows) = self.start(disk, Some(rebooted));
+                let (tree, keeps_rows) = self.start(disk.clone(), Some(rebooted));
                 // Nothing tells a file that the program has shortened from one that the crash has.
                 let has_shrunk = |name| length(&local[name]) < stored.get(name).map_or(0, length);
                 let expected =
                     |name| if harmed.contains(name) || has_shrunk(name) { &stored[name] } else { &local[name] };
-                keeps_rows && tree.keys().eq(local.keys()) && tree.iter().all(|(name, state)| state == expected(name))
+                let mut whole = Tree::new();
+                // A reverted file may name any stored one.
+                if disk.iter().any(|(name, state)| state != expected(name)) {
+                    whole.clone_from(&stored);
+                }
+                whole.extend(local.keys().map(|name| (name.clone(), expected(name).clone())));
+                keeps_rows && tree == whole
             }
         };
         self.require(holds, Violation::MixedStart);
@@ -104,8 +110,10 @@ impl World {
         }
         let paths = disk.iter().map(|(name, state)| (name.clone(), stat(state))).collect();
         let mut survey = Survey { scan: Scan { paths, ..Scan::default() }, findings };
-        survey.find_deleted(&Journal::decode(&self.starts.lines));
         let origin = origin(&self.stored, last.as_ref());
+        if !survey.reverts_a_file(origin) {
+            survey.find_deleted(&Journal::decode(&self.starts.lines));
+        }
         let plan = Plan::new(survey, origin, &BTreeSet::new());
         for name in plan.with(Action::SetAside).chain(plan.with(Action::Restore)) {
             disk.remove(name);

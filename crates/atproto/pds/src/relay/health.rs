@@ -96,8 +96,6 @@ pub enum Check<'a> {
     HostNotFound,
     /// A transient failure.
     Failed,
-    /// Status 429, which shows that the relay is up.
-    RateLimited,
 }
 
 /// What has happened since startup, which decides what may be sent.
@@ -369,6 +367,15 @@ impl Health {
     /// Takes a check. `local` must be from after the response, or a relay that keeps up would seem to be ahead.
     /// `newest` is the last event's number, which is below `local.seq` if a restore has skipped numbers since.
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
+        self.take_check(local, newest, check, false);
+    }
+
+    /// Takes a check that has failed with status 429, which shows that the relay is up.
+    pub fn rate_limited(&mut self, local: Local, newest: u64) {
+        self.take_check(local, newest, Check::Failed, true);
+    }
+
+    fn take_check(&mut self, local: Local, newest: u64, check: Check<'_>, is_rate_limited: bool) {
         self.introduction.checked(local, check);
         if newest > self.newest {
             self.activate();
@@ -379,7 +386,7 @@ impl Health {
         let (status, cursor) = match check {
             Check::Reported(report) => (report.status.as_deref(), report.seq),
             Check::HostNotFound => (None, Some(0)),
-            Check::Failed | Check::RateLimited => (None, None),
+            Check::Failed => (None, None),
         };
         let evidence = match cursor {
             Some(cursor) => Evidence::Cursor(cursor),
@@ -412,7 +419,7 @@ impl Health {
             self.doubt = None;
         }
         // No time counts against a relay that may have every event.
-        let may_read = local.subscribed && self.fault.is_none() && (self.is_up || matches!(check, Check::RateLimited));
+        let may_read = local.subscribed && self.fault.is_none() && (self.is_up || is_rate_limited);
         let is_behind = is_behind && self.doubt.is_none() && !may_read;
         if let Some(passed) = self.deadline.take_if(|deadline| local.now >= deadline.at) {
             self.overdue = passed.event;

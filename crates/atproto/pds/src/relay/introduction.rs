@@ -178,7 +178,7 @@ impl Introduction {
     pub fn checked(&mut self, local: Local, check: Check<'_>) {
         self.reach = Reach::No;
         let (status, cursor, count) = match check {
-            Check::Failed | Check::RateLimited => {
+            Check::Failed => {
                 self.check_from = local.now + BUSY_MS;
                 return;
             }

@@ -110,7 +110,6 @@ impl HostStatus {
         match &self.report {
             Ok(_) if self.is_unknown => Check::HostNotFound,
             Ok(_) => Check::Reported(&self.normalized),
-            Err(RelayError::Status(429)) => Check::RateLimited,
             Err(_) => Check::Failed,
         }
     }
@@ -295,13 +294,16 @@ impl Relays {
     fn check(&self, relay: &Relay, local: Local, is_scheduled: bool) -> bool {
         let response = self.host_status(relay);
         let (afterwards, newest) = self.after_response(local, &response);
-        let check = response.check();
+        let apply = |health: &mut Health| match response.report {
+            Err(RelayError::Status(429)) => health.rate_limited(afterwards, newest),
+            _ => health.checked(afterwards, newest, response.check()),
+        };
         // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.
         let mut health = relay.lock_state().health.clone();
-        health.checked(afterwards, newest, check);
+        apply(&mut health);
         self.store(&relay.url, &health);
         let mut state = relay.lock_state();
-        state.health.checked(afterwards, newest, check);
+        apply(&mut state.health);
         let report = response.report;
         match &report {
             Ok(report) => self.log_changes(&relay.url, &state.report, report),

@@ -270,7 +270,7 @@ fn unconfirmed_relays_match_the_golden_file() {
 #[test]
 fn lookups_end_a_fault_only_if_the_relay_has_read() {
     let report = Report { status: Some("active".into()), seq: Some(4), accounts: None };
-    for outcome in [Check::Reported(&report), Check::Reported(&Report::default()), Check::RateLimited] {
+    for outcome in [Check::Reported(&report), Check::Reported(&Report::default()), Check::Failed] {
         for finding in [Finding::Unknown, Finding::Unneeded, Finding::Read] {
             let mut health = restart(&stalled());
             health.checked(at(0), 10, outcome);
@@ -295,7 +295,7 @@ fn rate_limited_check_is_a_notice_while_the_relay_may_be_connected() {
     for subscribed in [true, false] {
         let mut health = Health::default();
         for second in [0, 60, 300] {
-            health.checked(Local { subscribed, ..at(second) }, 10, Check::RateLimited);
+            health.rate_limited(Local { subscribed, ..at(second) }, 10);
         }
         assert_eq!([health.notice().is_some(), health.fault().is_none()], [subscribed; 2]);
     }

@@ -27,13 +27,13 @@ fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
     super::busy::await_protection(&place);
     place.set_down(true);
     write(&place, "data/page", "new");
-    fs::remove_file(place.path("data/job")).unwrap();
-    fs::remove_file(place.path("data/tenant.db")).unwrap();
-    fs::rename(place.path("data/folder"), place.path("data/renamed")).unwrap();
+    fs::remove_file(place.path("data/job")).expect("the path exists");
+    fs::remove_file(place.path("data/tenant.db")).expect("the path exists");
+    fs::rename(place.path("data/folder"), place.path("data/renamed")).expect("the path exists");
     stock_write(&place.path("data/app.db"), &insert(2));
     confirm(&gated);
     drop(gated);
-    fs::remove_file(place.path("data/vanished")).unwrap();
+    fs::remove_file(place.path("data/vanished")).expect("the path exists");
     for (name, bytes) in unsent {
         write(&place, &format!("data/{name}"), bytes);
     }
@@ -48,7 +48,10 @@ fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
     place.run("db restore URL copy/").ok();
     assert_eq!(tree(&place.path("copy")), tree(&place.path("data")));
     let names = ["page", "vanished", "zeroed", "renamed/moved"];
-    assert_eq!(names.map(|name| read(&place, &format!("copy/{name}")).unwrap()), ["new", "old", "old", "old"]);
+    assert_eq!(
+        names.map(|name| read(&place, &format!("copy/{name}")).expect("the path exists")),
+        ["new", "old", "old", "old"]
+    );
     place
 }
 

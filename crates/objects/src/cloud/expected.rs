@@ -2,6 +2,7 @@
 //!
 //! The library takes any XML or HTML for an empty listing, and any response with an `ETag` for a finished upload.
 
+use hyper::header::ETAG;
 use hyper::{Method, Uri};
 use object_store::client::{HttpError, HttpErrorKind, HttpResponse};
 use quick_xml::{Reader, events::Event};
@@ -22,6 +23,10 @@ impl Expected {
     }
 
     pub async fn require(self, response: HttpResponse) -> Result<HttpResponse, HttpError> {
+        // The library takes no such response for an upload. It may be the token of a service for credentials.
+        if self == Self::Receipt && !response.headers().contains_key(ETAG) {
+            return Ok(response);
+        }
         let (head, body) = response.into_parts();
         let body = body.bytes().await?;
         if !self.accepts(&body) {
@@ -32,13 +37,16 @@ impl Expected {
     }
 
     fn accepts(self, body: &[u8]) -> bool {
-        let root = root_element(body).unwrap_or_default();
         match self {
             // Providers differ in the rest of the name. A wrong endpoint can list the account's buckets instead.
-            Self::Listing => {
+            Self::Listing => root_element(body).is_some_and(|root| {
                 root == "enumerationresults" || (root.contains("list") && root != "listallmybucketsresult")
+            }),
+            // Some emulators describe the object, in XML or JSON.
+            Self::Receipt => {
+                let text = String::from_utf8_lossy(body).to_lowercase();
+                text.trim().is_empty() || text.contains("<etag>") || text.contains("\"etag\"")
             }
-            Self::Receipt => root != "html" && root != "error",
         }
     }
 }
@@ -51,7 +59,6 @@ fn root_element(body: &[u8]) -> Option<String> {
             Event::Start(tag) | Event::Empty(tag) => {
                 return Some(String::from_utf8_lossy(tag.local_name().as_ref()).to_lowercase());
             }
-            Event::DocType(name) if name.eq_ignore_ascii_case(b"html") => return Some("html".to_owned()),
             Event::Eof => return None,
             _ => {}
         }
@@ -65,11 +72,14 @@ mod tests {
     #[test]
     fn web_page_is_neither_a_listing_nor_a_receipt() {
         for (body, expected) in [
-            ("<?xml version='1.0'?>\n<ListBucketResult xmlns='s3'></ListBucketResult>", [true, true]),
-            ("<s3:ListObjectsV2Output/>", [true, true]),
-            ("\u{feff}<?xml version='1.0'?><EnumerationResults/>", [true, true]),
+            ("<?xml version='1.0'?>\n<ListBucketResult xmlns='s3'></ListBucketResult>", [true, false]),
+            ("<s3:ListObjectsV2Output/>", [true, false]),
+            ("\u{feff}<?xml version='1.0'?><EnumerationResults/>", [true, false]),
             ("", [false, true]),
-            ("<ListAllMyBucketsResult/>", [false, true]),
+            ("<PutObjectResponse><ETag>1</ETag></PutObjectResponse>", [false, true]),
+            ("<ListAllMyBucketsResult/>", [false, false]),
+            ("<h1>Back soon</h1>", [false, false]),
+            ("Back soon", [false, false]),
             ("<HTML>Back soon</HTML>", [false, false]),
             ("<!doctype html><title>Log in</title>", [false, false]),
             ("<Error><Code>InternalError</Code></Error>", [false, false]),

@@ -185,7 +185,7 @@ pub struct Health {
     redundant: Option<Redundant>,
     last_crawl: Option<Crawl>,
     last_check: Option<Evidence>,
-    /// Since its last report, it has accepted the latest crawl request or passed lookups after it.
+    /// Since its last report, it has shown that it is up, and no later lookup has found it down or behind.
     is_up: bool,
     /// It last reported that it has given up on this host.
     is_offline: bool,
@@ -288,7 +288,7 @@ impl Health {
                  `highwater pds announce --force`",
             ),
             None => lacks_report.then_some(
-                "does not report what it has read. To compare the accounts with it, run `highwater pds check-relay`",
+                "does not report what it has read. `highwater pds check-relay` compares the accounts with it",
             ),
         }
     }
@@ -364,18 +364,23 @@ impl Health {
         }
     }
 
+    /// Takes a check that has failed with status 429. That shows that the relay is up, and excuses no stall that has begun.
+    pub fn rate_limited(&mut self, local: Local, newest: u64) {
+        self.is_up |= self.behind_since.is_none() || self.phase == Phase::Unchecked;
+        self.checked(local, newest, Check::Failed);
+    }
+
+    /// A lookup has found the relay down or behind, so time counts against it again.
+    pub fn found_lacking(&mut self, now: u64) {
+        if std::mem::take(&mut self.is_up) && self.last_check == Some(Evidence::Failure) {
+            self.behind_since.get_or_insert(now);
+            self.check_at = Some(now + STALL_MS / 2);
+        }
+    }
+
     /// Takes a check. `local` must be from after the response, or a relay that keeps up would seem to be ahead.
     /// `newest` is the last event's number, which is below `local.seq` if a restore has skipped numbers since.
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
-        self.take_check(local, newest, check, false);
-    }
-
-    /// Takes a check that has failed with status 429, which shows that the relay is up.
-    pub fn rate_limited(&mut self, local: Local, newest: u64) {
-        self.take_check(local, newest, Check::Failed, true);
-    }
-
-    fn take_check(&mut self, local: Local, newest: u64, check: Check<'_>, is_rate_limited: bool) {
         self.introduction.checked(local, check);
         if newest > self.newest {
             self.activate();
@@ -419,7 +424,7 @@ impl Health {
             self.doubt = None;
         }
         // No time counts against a relay that may have every event.
-        let may_read = local.subscribed && self.fault.is_none() && (self.is_up || is_rate_limited);
+        let may_read = local.subscribed && self.fault.is_none() && self.is_up;
         let is_behind = is_behind && self.doubt.is_none() && !may_read;
         if let Some(passed) = self.deadline.take_if(|deadline| local.now >= deadline.at) {
             self.overdue = passed.event;
@@ -468,11 +473,13 @@ impl Health {
     }
 
     /// After a check, the last cursor if no probe can show whether the relay has read past it. The caller looks up the
-    /// accounts of the later events at the relay, and calls [`Self::looked_up`] unless it lacks one of them.
+    /// accounts of the later events at the relay, and calls [`Self::looked_up`] or [`Self::found_lacking`].
     #[must_use]
     pub fn cursor_to_look_up(&self, now: u64) -> Option<u64> {
         if self.last_check == Some(Evidence::Failure) {
-            return (now >= self.behind_since? + STALL_MS / 2).then_some(self.cursor.seq().unwrap_or(0));
+            // A relay that counts as up must show that after each check.
+            let is_due = (self.is_up && self.confirmed < self.newest) || now >= self.behind_since? + STALL_MS / 2;
+            return is_due.then_some(self.cursor.seq().unwrap_or(0));
         }
         let cursor = self.doubtful_cursor(now)?;
         (self.phase == Phase::Quiet && self.last_check == Some(Evidence::Cursor(cursor))).then_some(cursor)

@@ -131,11 +131,11 @@ impl World {
             if is_scheduled && self.monitor.checked(local, report) {
                 self.request_crawl();
             }
-            if let Some(cursor) = self.health.cursor_to_look_up(local.now)
-                && !matches!(self.relay.condition, Condition::Down | Condition::Removed)
-                && self.relay.handled == self.events.len()
-            {
-                self.health.looked_up(local, cursor, &[Finding::Read]);
+            let is_down = matches!(self.relay.condition, Condition::Down | Condition::Removed);
+            match self.health.cursor_to_look_up(local.now) {
+                Some(_) if is_down || self.relay.handled != self.events.len() => self.health.found_lacking(local.now),
+                Some(cursor) => self.health.looked_up(local, cursor, &[Finding::Read]),
+                None => {}
             }
         } else if is_introduction_due {
             self.requests += 1;

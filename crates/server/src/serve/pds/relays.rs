@@ -202,14 +202,38 @@ impl Relays {
     /// Tells a resting or unreported cursor from a stall without sending an event.
     fn look_up_unconfirmed(&self, relay: &Relay, subscribed: bool) {
         let Some(cursor) = relay.lock_state().health.cursor_to_look_up(self.clock.monotonic()) else { return };
-        let Some(accounts) = self.host.accounts_after(cursor) else { return };
-        let find = |(account, events): (_, Vec<_>)| {
-            let row = self.host.state(|state| state.accounts.get(&account).cloned())?;
-            self.look_up(&relay.url, row.did.as_str())?.finding(row.position(), row.head.map(|head| head.rev), &events)
-        };
-        let Some(findings) = accounts.into_iter().map(find).collect::<Option<Vec<_>>>() else { return };
+        let lacking = || relay.lock_state().health.found_lacking(self.clock.monotonic());
+        let Some(accounts) = self.host.accounts_after(cursor) else { return lacking() };
+        let mut findings = Vec::new();
+        for (account, events) in accounts {
+            let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return };
+            let finding = match self.repo_status(relay, row.did.as_str()) {
+                // The relay is up, and does not tell.
+                Ok(Lookup::Failed(_)) | Err(RelayError::Status(429) | RelayError::WebPage) => return,
+                Ok(lookup) => lookup.finding(row.position(), row.head.map(|head| head.rev), &events),
+                Err(_) => None,
+            };
+            let Some(finding) = finding else { return lacking() };
+            findings.push(finding);
+        }
         let local = self.local(subscribed);
         relay.lock_state().health.looked_up(local, cursor, &findings);
+    }
+
+    fn repo_status(&self, relay: &Relay, did: &str) -> Result<Lookup, RelayError> {
+        // A did:web with a port contains a percent sign.
+        let method = format!("getRepoStatus?did={}", did.replace('%', "%25"));
+        let (status, body) = self.call(relay, &method, None)?;
+        Ok(match (status, body["active"].as_bool()) {
+            (200, Some(true)) => match body["rev"].as_str().filter(|rev| !rev.is_empty()).map(str::parse).transpose() {
+                Ok(rev) => Lookup::Active(rev),
+                Err(_) => Lookup::Failed("its revision is not valid".to_owned()),
+            },
+            (200, Some(false)) => Lookup::Inactive(text(&body["status"])),
+            _ if body["error"] == "RepoNotFound" => Lookup::NotFound,
+            _ if is_transient(status) => return Err(RelayError::Status(status)),
+            _ => Lookup::Failed(format!("status {status} is not a repository's status")),
+        })
     }
 
     fn probe(&self, relay: &Relay) {
@@ -471,21 +495,7 @@ impl Announcer for Relays {
 
     fn look_up(&self, url: &str, did: &str) -> Option<Lookup> {
         let relay = self.relays.iter().find(|relay| relay.url == url)?;
-        // A did:web with a port contains a percent sign.
-        let method = format!("getRepoStatus?did={}", did.replace('%', "%25"));
-        let (status, body) = match self.call(relay, &method, None) {
-            Ok(response) => response,
-            Err(why) => return Some(Lookup::Failed(why.to_string())),
-        };
-        Some(match (status, body["active"].as_bool()) {
-            (200, Some(true)) => match body["rev"].as_str().filter(|rev| !rev.is_empty()).map(str::parse).transpose() {
-                Ok(rev) => Lookup::Active(rev),
-                Err(_) => Lookup::Failed("its revision is not valid".to_owned()),
-            },
-            (200, Some(false)) => Lookup::Inactive(text(&body["status"])),
-            _ if body["error"] == "RepoNotFound" => Lookup::NotFound,
-            _ => Lookup::Failed(format!("status {status} is not a repository's status")),
-        })
+        Some(self.repo_status(relay, did).unwrap_or_else(|why| Lookup::Failed(why.to_string())))
     }
 
     fn relays(&self) -> Value {

@@ -300,3 +300,23 @@ fn rate_limited_check_is_a_notice_while_the_relay_may_be_connected() {
         assert_eq!([health.notice().is_some(), health.fault().is_none()], [subscribed; 2]);
     }
 }
+
+#[test]
+fn rate_limited_check_excuses_no_stall() {
+    let mut health = Health::default();
+    check(&mut health, 0, "active", Some(4));
+    health.rate_limited(at(30), 10);
+    assert_eq!(check(&mut health, 60, "active", Some(4)), Some(Fault::Unread));
+}
+
+#[test]
+fn relay_that_fails_after_an_accepted_crawl_request_is_a_fault() {
+    let mut health = Health::default();
+    check(&mut health, 0, "active", Some(4));
+    health.crawl_requested(0, Crawl::Accepted);
+    health.checked(at(5), 10, Check::Failed);
+    assert_eq!(health.cursor_to_look_up(5_000), Some(4));
+    health.found_lacking(5_000);
+    health.checked(at(65), 10, Check::Failed);
+    assert_eq!(health.fault(), Some(Fault::Unread));
+}

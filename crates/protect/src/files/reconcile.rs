@@ -42,6 +42,7 @@ pub(crate) struct Plan {
 impl Plan {
     /// `own` are the paths that a new directory had before its download.
     pub fn new(survey: Survey, origin: Origin, own: &BTreeSet<String>) -> Self {
+        let origin = survey.judge(origin);
         let mut actions = BTreeMap::new();
         for (name, finding) in &survey.findings {
             let is_own = *finding == Finding::Extra && own.contains(&name.to_string());
@@ -111,7 +112,11 @@ impl Plan {
         let mut mounted = BTreeSet::new();
         if !moved.is_empty() {
             let lost = folder.create_lost(now_ms())?;
-            for name in moved.iter().filter(|name| !name.ancestors().skip(1).any(|above| moved.contains(&above))) {
+            let mut outermost = Vec::from_iter(&moved);
+            outermost.retain(|name| !name.ancestors().skip(1).any(|above| moved.contains(&above)));
+            // The files that may be torn go last, so that the start after an interruption decides the same.
+            outermost.sort_by_key(|name| self.survey.findings[name] != Finding::Later);
+            for name in outermost {
                 let mirror =
                     Some(name.with_suffix(CAPTURE_SUFFIX)).filter(|it| disk.ignores(it) && disk.path(it).is_dir());
                 for name in mirror.iter().chain([*name]) {

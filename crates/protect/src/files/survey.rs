@@ -77,16 +77,22 @@ impl Survey {
             // The stored version is then only the beginning of an upload, whose zeros may be its own.
             let is_whole_upload = catalog.pending.contains(name) && disk.extends(name, stat, &entry.content);
             let is_torn = || Result::Ok(stat.kind == Kind::File && has_lost_block(disk, store, name, &entry.content)?);
-            if is_whole_upload || (may_follow(stat, entry) && !is_torn()?) {
+            if is_whole_upload {
+                *finding = Finding::WholeUpload;
+            } else if may_follow(stat, entry) && !is_torn()? {
                 *finding = Finding::Later;
             }
         }
         Ok(())
     }
 
-    /// Whether a start puts an earlier version of a file back, which may name the files that were deleted since.
-    pub fn reverts_a_file(&self, origin: Origin) -> bool {
-        self.findings.keys().any(|name| self.action(name, origin) == Action::SetAside)
+    /// Decides for all paths together whether a crash has left them usable.
+    pub fn judge(&self, origin: Origin) -> Origin {
+        let is_reverted = |name| self.action(name, origin) == Action::SetAside;
+        match origin {
+            Origin::Crashed { until_ms } if self.findings.keys().any(is_reverted) => Origin::Torn { until_ms },
+            _ => origin,
+        }
     }
 
     pub fn action(&self, name: &Name, origin: Origin) -> Action {

@@ -60,7 +60,8 @@ pub(super) fn run(
         let resume = format!("finish it with {} before you start the program", command(subject, at));
         eprintln!("If this is interrupted, {resume}.");
         carry_out(plan, scratch, json, ATTEMPTS_MAX).map_err(|error| {
-            exit::with(exit::status_of(&error).unwrap_or(exit::Status::Failed), format!("{error:#}; {resume}"))
+            let advice = if error.is::<NotBegun>() { "nothing was rolled back" } else { &resume };
+            exit::with(exit::status_of(&error).unwrap_or(exit::Status::Failed), format!("{error:#}; {advice}"))
         })?
     } else {
         let databases = plan.steps.into_iter().map(|step| step.apply(false, json)).collect::<Result<_>>()?;
@@ -82,12 +83,19 @@ pub(super) fn run(
     Ok(())
 }
 
+/// A failure before the first change.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot fence the program")]
+struct NotBegun;
+
 fn carry_out(mut plan: Plan<'_>, scratch: &Path, is_quiet: bool, attempts: u32) -> Result<Outcome> {
     let Plan { subject, at, nodes, .. } = plan;
     let mut mark = Mark::new(&subject.url, nodes);
     let earlier = mark.read()?.filter(|earlier| earlier.at_ms == at.0);
+    let fenced = fence(&mut plan, &mut mark, earlier.as_ref());
+    let has_begun = attempts < ATTEMPTS_MAX || earlier.is_some_and(|earlier| !earlier.finished);
     let Fenced { takeover, record } =
-        fence(&mut plan, &mut mark, earlier.as_ref()).context("cannot fence the program")?;
+        if has_begun { fenced.context("cannot fence the program again") } else { fenced.context(NotBegun) }?;
     let mut outcome = Outcome { undo_at: record.undo_ms.map(Millis), ..Outcome::default() };
     if plan.is_protected {
         mark.begin(record)?;

@@ -18,6 +18,8 @@ pub(crate) enum Origin {
     Own,
     /// The same, but a crash of the machine may have torn the files that changed up to this time.
     Crashed { until_ms: u64 },
+    /// The same, and one of those files may be torn. The others may depend on it, so they go back with it.
+    Torn { until_ms: u64 },
     /// A copy of the directory that wrote last. Its files may have been copied at different moments.
     Copied,
     /// Another machine, a rollback, or a later state of this directory has written since.
@@ -70,7 +72,7 @@ pub(crate) fn origin(catalog: &Catalog, last: Option<&LastRun>) -> Origin {
 
 impl Origin {
     pub fn wrote_last(self) -> bool {
-        matches!(self, Self::Own | Self::Crashed { .. } | Self::Copied)
+        matches!(self, Self::Own | Self::Crashed { .. } | Self::Torn { .. } | Self::Copied)
     }
 
     /// Whether a database may keep changes that its stream lacks. Their rows may name the files beside it.
@@ -80,7 +82,11 @@ impl Origin {
 
     /// A path that has changed after an orderly stop was edited, and not torn.
     pub fn for_change_at(self, changed_ms: u64) -> Self {
-        if matches!(self, Self::Crashed { until_ms } if changed_ms > until_ms) { Self::Own } else { self }
+        if matches!(self, Self::Crashed { until_ms } | Self::Torn { until_ms } if changed_ms > until_ms) {
+            Self::Own
+        } else {
+            self
+        }
     }
 }
 
@@ -92,6 +98,8 @@ pub(crate) enum Finding {
     OtherContents,
     /// It differs, [may follow](may_follow) the stored version, and has no [new zeros](has_new_zeros).
     Later,
+    /// The stored version is only the beginning of this upload, and belongs to no whole state.
+    WholeUpload,
     Missing,
     /// It is missing, and the last run has seen it go.
     Deleted,
@@ -118,7 +126,7 @@ pub(crate) fn decide(origin: Origin, finding: Finding) -> Action {
         (Finding::Missing | Finding::Deleted, _) => Action::Restore,
         (Finding::Extra, Origin::Outdated) => Action::SetAside,
         (Finding::Extra, _) | (_, Origin::First | Origin::Own | Origin::Adopted) => Action::Upload,
-        (Finding::Later, Origin::Crashed { .. }) => Action::Upload,
+        (Finding::Later, Origin::Crashed { .. }) | (Finding::WholeUpload, _) => Action::Upload,
         (Finding::OtherAttributes, _) => Action::RestoreAttributes,
         (Finding::OtherContents | Finding::Later, Origin::Unknown) => Action::Refuse,
         (Finding::OtherContents | Finding::Later, _) => Action::SetAside,
@@ -165,6 +173,7 @@ mod tests {
             "Wrote last, before a crash of the machine" => {
                 vec![rebooted.clone(), LastRun { closed_ms: Some(100), ..rebooted }]
             }
+            "The same, and has \"another version\" of any file" => return vec![Origin::Torn { until_ms: 100 }],
             "Is a copy of the one that wrote last, or has other mounts" => {
                 vec![LastRun { is_same_folder: false, ..own }, LastRun { cuts: 4, end: None, ..rebooted }]
             }
@@ -197,7 +206,7 @@ mod tests {
     fn start_decides_as_the_manual_says() {
         let table = MANUAL.lines().skip_while(|line| !line.starts_with("| The disk |")).skip(2);
         let rows = Vec::from_iter(table.take_while(|line| line.starts_with('|')));
-        assert_eq!(rows.len(), 6);
+        assert_eq!(rows.len(), 7);
         for row in rows {
             let cells = Vec::from_iter(row.trim_matches('|').split('|').map(str::trim));
             for origin in origins(cells[0]) {

@@ -165,7 +165,7 @@ impl Opening {
         let disk = &self.barrier.disk;
         let mut survey = Survey::of(disk, databases, &replay.catalog, &self.index, &self.options)?;
         survey.find_later(disk, &replay.store, &replay.catalog)?;
-        if survey.reverts_a_file(self.origin) {
+        if let Origin::Torn { .. } = survey.judge(self.origin) {
             self.folder.locked().remove_journal();
             *self.barrier.journal.locked() = Journal::default();
         }

@@ -58,6 +58,7 @@ impl Running {
             lost_chunks: Mutex::default(),
             whole_condition: Mutex::default(),
             is_damaged: false.into(),
+            is_stream_lost: false.into(),
         };
         let logs = if opening.config.has_default_logs() { Vec::new() } else { opening.config.logs.clone() };
         Self { shared: Arc::new(shared), logs, result: Arc::default() }

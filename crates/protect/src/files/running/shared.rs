@@ -8,6 +8,7 @@ use crate::files::local::folder::{Folder, Status, needs_repair};
 use crate::files::local::mappings::Mapping;
 use crate::files::summary::Summary;
 use crate::member::Database;
+use crate::record::{FILES, describe_loss};
 use highwater_base::Lock as _;
 use highwater_client::code::Code;
 use highwater_client::snapshot::ChunkId;
@@ -15,6 +16,7 @@ use highwater_sqlite::capture::{Condition, Options};
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
 
 /// Changes that wait this long come faster than the link takes them, or a request hangs.
@@ -79,6 +81,8 @@ pub(super) struct Shared {
     pub whole_condition: Mutex<Option<Condition>>,
     /// The catalog cannot be read from its stream.
     pub is_damaged: AtomicBool,
+    /// That stream was deleted or replaced.
+    pub is_stream_lost: AtomicBool,
 }
 
 impl Shared {
@@ -124,7 +128,10 @@ impl Shared {
         if let Some(error) = &*self.barrier.activity.trouble.locked() {
             return Some(Condition::of(error));
         }
-        if self.is_damaged.load(std::sync::atomic::Ordering::SeqCst) || !self.lost_chunks.locked().is_empty() {
+        if self.is_stream_lost.load(SeqCst) {
+            return Some(Condition::coded(Code::DatabaseMissing, describe_loss(&self.url, FILES)));
+        }
+        if self.is_damaged.load(SeqCst) || !self.lost_chunks.locked().is_empty() {
             return Some(needs_repair());
         }
         if self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms())) >= BEHIND_MS {

@@ -15,6 +15,7 @@ use crate::names::stream_url;
 use crate::ownership::record_at;
 use crate::record;
 use highwater_base::Lock as _;
+use highwater_client::backend::Remote;
 use highwater_sqlite::capture::{Options, forget_access};
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::SeqCst;
@@ -22,6 +23,9 @@ use std::time::{Duration, Instant};
 
 const TICK: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_secs(30);
+/// How often the stream is looked for. A bucket charges for each request.
+const SERVER_LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const BUCKET_LOOK_INTERVAL: Duration = Duration::from_secs(60);
 const AUDIT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 
 /// Data expires only by both clocks, so that a wrong one deletes nothing early.
@@ -55,6 +59,9 @@ pub(super) fn run(shared: &Shared, writer: &Writer) {
     let mut history = None;
     let mut pause = TICK;
     let mut damaged_at_ms = None;
+    let mut looked_at = Instant::now();
+    let look_interval =
+        if Remote::of(&shared.url).transport.has_server { SERVER_LOOK_INTERVAL } else { BUCKET_LOOK_INTERVAL };
     loop {
         std::thread::sleep(pause);
         if shared.is_closing.load(SeqCst) {
@@ -67,6 +74,10 @@ pub(super) fn run(shared: &Shared, writer: &Writer) {
         } else {
             collect_if_due(shared, writer, &mut history, damaged_at_ms)
         };
+        if result.is_err() || looked_at.elapsed() >= look_interval {
+            look_for_stream(shared, writer);
+            looked_at = Instant::now();
+        }
         pause = if result.is_ok() { TICK } else { RETRY };
         match result {
             Err(error) if is_damage(&error) => {
@@ -76,6 +87,15 @@ pub(super) fn run(shared: &Shared, writer: &Writer) {
             Err(error) if !error.is_outage() => log!("warning: old versions of files are not being deleted: {error}"),
             _ => {}
         }
+    }
+}
+
+/// While no file changes, nothing else would show that all of them are gone. An outage changes nothing.
+fn look_for_stream(shared: &Shared, writer: &Writer) {
+    let Ok(head) = writer.store.remote.head() else { return };
+    let is_lost = head.is_none_or(|head| head.incarnation != writer.store.incarnation);
+    if shared.is_stream_lost.swap(is_lost, SeqCst) != is_lost {
+        shared.publish();
     }
 }
 

@@ -111,6 +111,13 @@ pub(super) fn after_stop(context: &Context, url: &str, code: StopCode) -> String
              capture's copy aside. Otherwise it uses that copy"
         );
     }
+    // A command on this database alone would keep its rows, and the next start would set their files aside.
+    if context.setup.as_ref().is_some_and(|setup| setup.file_guard.is_some()) {
+        return "To use the stored directory, move this one away and start again. Keep it, because it may have later rows \
+                and files. To make it the stored one instead, start `protect` once with --adopt, which DELETES there \
+                whatever is missing here"
+            .to_owned();
+    }
     if code == StopCode::History {
         return format!(
             "The file may have commits that the backup lacks. To keep them, run {}, which refuses if another machine \

@@ -7,6 +7,7 @@ use crate::capture::gate::Gated;
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, ROWS, insert};
 use crate::content::{stock, stock_write};
+use crate::fixture::wait_for;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -226,4 +227,16 @@ fn damaged_catalog_lets_no_older_file_win() {
     super::disks::reboot(&place);
     assert_eq!(place.run("protect URL data/ -- cat data/conf").ok(), "second");
     assert_eq!(place.run("protect URL new/ -- cat new/conf").ok(), "second");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn idle_files_are_not_protected_once_their_stream_is_gone() {
+    let (place, gated) = running(Kind::Server);
+    place.run("stream delete URL --yes").ok();
+    let status = wait_for("the verdict", || Some(place.run("db status data --check")).filter(|it| it.status != 0));
+    status.fails(5, &["lost all of its other files", "--adopt"]);
+    drop(gated);
+    place.run("protect URL data/ --adopt -- true").ok();
+    assert_eq!(lacking(&place, "URL"), [""; 0]);
 }

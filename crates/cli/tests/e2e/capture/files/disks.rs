@@ -43,15 +43,12 @@ fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
     assert_eq!(start.ok(), "1,2\n");
     start.fails(0, &["are restored: ", "vanished"]);
     for (name, _) in unsent {
-        start.fails(0, &[&format!(": {name}")]);
+        start.fails(0, &["are not the stored ones", name]);
     }
     place.run("db restore URL copy/").ok();
     assert_eq!(tree(&place.path("copy")), tree(&place.path("data")));
-    let names = ["page", "vanished", "zeroed", "renamed/moved"];
-    assert_eq!(
-        names.map(|name| read(&place, &format!("copy/{name}")).expect("the path exists")),
-        ["new", "old", "old", "old"]
-    );
+    let names = ["manifest", "vanished", "zeroed", "renamed/moved"];
+    assert_eq!(names.map(|name| read(&place, &format!("copy/{name}")).expect("the path exists")), ["old"; 4]);
     place
 }
 
@@ -59,15 +56,17 @@ fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn crash_after_an_outage_keeps_rows_edits_and_deletions() {
     let place = crash_after_an_outage(&[]);
+    assert_eq!(read(&place, "copy/page").unwrap(), "new");
     assert_eq!(DELETED.map(|name| place.path("copy").join(name).exists()), [false; 3]);
 }
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn reverted_file_returns_with_the_deleted_files_that_it_may_name() {
+fn file_that_may_be_torn_returns_with_the_whole_stored_state() {
     for unsent in [("zeroed", [noise(1, 4_096), vec![0; 4_096]].concat()), ("manifest", b"2".to_vec())] {
         let place = crash_after_an_outage(&[unsent]);
-        assert_eq!(read(&place, "copy/manifest").unwrap(), "old");
+        assert_eq!(read(&place, "copy/page").unwrap(), "old");
+        assert_eq!(lost(&place, "data", "page"), ["new"]);
         assert_eq!(DELETED.map(|name| place.path("copy").join(name).exists()), [true; 3]);
     }
 }

@@ -79,12 +79,11 @@ impl World {
                 let has_shrunk = |name| length(&local[name]) < stored.get(name).map_or(0, length);
                 let expected =
                     |name| if harmed.contains(name) || has_shrunk(name) { &stored[name] } else { &local[name] };
-                let mut whole = Tree::new();
-                // A reverted file may name any stored one.
+                let mut whole = Tree::from_iter(local.keys().map(|name| (name.clone(), expected(name).clone())));
+                // A reverted file belongs with the stored version of every other one.
                 if disk.iter().any(|(name, state)| state != expected(name)) {
-                    whole.clone_from(&stored);
+                    whole.extend(stored);
                 }
-                whole.extend(local.keys().map(|name| (name.clone(), expected(name).clone())));
                 keeps_rows && tree == whole
             }
         };
@@ -111,9 +110,7 @@ impl World {
         let paths = disk.iter().map(|(name, state)| (name.clone(), stat(state))).collect();
         let mut survey = Survey { scan: Scan { paths, ..Scan::default() }, findings };
         let origin = origin(&self.stored, last.as_ref());
-        if !survey.reverts_a_file(origin) {
-            survey.find_deleted(&Journal::decode(&self.starts.lines));
-        }
+        survey.find_deleted(&Journal::decode(&self.starts.lines));
         let plan = Plan::new(survey, origin, &BTreeSet::new());
         for name in plan.with(Action::SetAside).chain(plan.with(Action::Restore)) {
             disk.remove(name);

@@ -1,11 +1,11 @@
 //! Compares a directory with its catalog, for a start and for `db verify`.
 
 use super::catalog::Catalog;
-use super::entry::{CHUNK_BYTES_MAX, Content, Kind, Pinned as _, hash, ranges};
+use super::entry::{CHUNK_BYTES_MAX, Content, Kind, Pinned as _, Stat, hash, ranges};
 use super::local::disk::{Disk, Scan};
 use super::local::index::Index;
 use super::local::journal::Journal;
-use super::local::plan::{Action, Finding, Origin, decide, has_new_zeros, may_follow};
+use super::local::plan::{Action, BLOCK_BYTES, Finding, Origin, decide, has_new_zeros, may_be_cut_short, may_follow};
 use super::name::Name;
 use super::store::reader::{Store, is_damage};
 use crate::error::Result;
@@ -18,6 +18,8 @@ pub(crate) struct Survey {
     pub scan: Scan,
     /// It leaves out what is excluded or cannot be read.
     pub findings: BTreeMap<Name, Finding>,
+    /// The extra files that a crash may have torn. A later file may name one, and a deleted one may be its only source.
+    pub torn_extras: Vec<Name>,
 }
 
 impl Survey {
@@ -58,7 +60,7 @@ impl Survey {
                 findings.insert(name.clone(), Finding::Missing);
             }
         }
-        Ok(Self { scan, findings })
+        Ok(Self { scan, findings, torn_extras: Vec::new() })
     }
 
     /// Marks the missing paths that the last run has seen go.
@@ -70,17 +72,18 @@ impl Survey {
         }
     }
 
-    /// After a crash, marks the differing paths that show no sign of it.
-    pub fn find_later(&mut self, disk: &Disk, store: &Store, catalog: &Catalog) -> Result<()> {
-        for (name, finding) in self.findings.iter_mut().filter(|(_, finding)| **finding == Finding::OtherContents) {
-            let (stat, entry) = (&self.scan.paths[name], &catalog.entries[name]);
-            // The stored version is then only the beginning of an upload, whose zeros may be its own.
-            let is_whole_upload = catalog.pending.contains(name) && disk.extends(name, stat, &entry.content);
-            let is_torn = || Result::Ok(stat.kind == Kind::File && has_lost_block(disk, store, name, &entry.content)?);
-            if is_whole_upload {
-                *finding = Finding::WholeUpload;
-            } else if may_follow(stat, entry) && !is_torn()? {
+    /// After a crash, marks the differing paths that show no sign of it, and notes the extra files that do.
+    pub fn find_tears(&mut self, until_ms: u64, disk: &Disk, store: &Store, catalog: &Catalog) -> Result<()> {
+        for (name, finding) in &mut self.findings {
+            let Some(stat) = self.scan.paths.get(name) else { continue };
+            if *finding == Finding::OtherContents && is_later(disk, store, catalog, name, stat)? {
                 *finding = Finding::Later;
+            }
+            // The first cut reports a file that cannot be read.
+            let is_torn = || may_be_cut_short(stat.stamp.bytes) || has_zeros_from(disk, name, 0).unwrap_or(true);
+            if *finding == Finding::Extra && stat.kind == Kind::File && stat.stamp.changed_ms() <= until_ms && is_torn()
+            {
+                self.torn_extras.push(name.clone());
             }
         }
         Ok(())
@@ -88,11 +91,9 @@ impl Survey {
 
     /// Decides for all paths together whether a crash has left them usable.
     pub fn judge(&self, origin: Origin) -> Origin {
-        let is_reverted = |name| self.action(name, origin) == Action::SetAside;
-        match origin {
-            Origin::Crashed { until_ms } if self.findings.keys().any(is_reverted) => Origin::Torn { until_ms },
-            _ => origin,
-        }
+        let Origin::Crashed { until_ms } = origin else { return origin };
+        let reverts_a_file = self.findings.keys().any(|name| self.action(name, origin) == Action::SetAside);
+        if reverts_a_file || !self.torn_extras.is_empty() { Origin::Torn { until_ms } } else { origin }
     }
 
     pub fn action(&self, name: &Name, origin: Origin) -> Action {
@@ -112,9 +113,19 @@ impl Survey {
     }
 }
 
+fn is_later(disk: &Disk, store: &Store, catalog: &Catalog, name: &Name, stat: &Stat) -> Result<bool> {
+    let entry = &catalog.entries[name];
+    // The stored version is then only the beginning of an upload, whose zeros may be its own unless they end it.
+    if catalog.pending.contains(name) && disk.extends(name, stat, &entry.content) {
+        let last_block = stat.stamp.bytes.saturating_sub(1) / BLOCK_BYTES * BLOCK_BYTES;
+        return Ok(!has_zeros_from(disk, name, last_block)?);
+    }
+    Ok(may_follow(stat, entry) && (stat.kind != Kind::File || !has_lost_block(disk, store, name, &entry.content)?))
+}
+
 /// A stored chunk is downloaded only if the local file has zeros in its place.
 fn has_lost_block(disk: &Disk, store: &Store, name: &Name, stored: &Content) -> Result<bool> {
-    let (stat, file) = disk.pin(name)?;
+    let (_, file) = disk.pin(name)?;
     for (range, chunk) in ranges(stored.chunks()).zip(stored.chunks()) {
         let local = file.read(range.clone())?;
         if has_new_zeros(range.start, &local, &[]) && hash(&local) != chunk.hash {
@@ -127,12 +138,17 @@ fn has_lost_block(disk: &Disk, store: &Store, name: &Name, stored: &Content) -> 
             }
         }
     }
-    let mut at = stored.bytes();
     if let Content::Inline(bytes) = stored
-        && has_new_zeros(0, &file.read(0..at)?, bytes)
+        && has_new_zeros(0, &file.read(0..stored.bytes())?, bytes)
     {
         return Ok(true);
     }
+    has_zeros_from(disk, name, stored.bytes())
+}
+
+/// Whether the file has a block of zeros at or after this offset.
+fn has_zeros_from(disk: &Disk, name: &Name, mut at: u64) -> Result<bool> {
+    let (stat, file) = disk.pin(name)?;
     while at < stat.stamp.bytes {
         let end = stat.stamp.bytes.min((at + 1).next_multiple_of(CHUNK_BYTES_MAX));
         if has_new_zeros(at, &file.read(at..end)?, &[]) {

@@ -7,7 +7,7 @@ use crate::files::catalog::{Catalog, WriterId};
 use crate::files::entry::{Entry, Kind, Stat};
 
 /// A file system loses unsynced data in blocks of this size.
-const BLOCK_BYTES: u64 = 4_096;
+pub(crate) const BLOCK_BYTES: u64 = 4_096;
 
 /// How the directory relates to the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -98,8 +98,6 @@ pub(crate) enum Finding {
     OtherContents,
     /// It differs, [may follow](may_follow) the stored version, and has no [new zeros](has_new_zeros).
     Later,
-    /// The stored version is only the beginning of this upload, and belongs to no whole state.
-    WholeUpload,
     Missing,
     /// It is missing, and the last run has seen it go.
     Deleted,
@@ -126,7 +124,7 @@ pub(crate) fn decide(origin: Origin, finding: Finding) -> Action {
         (Finding::Missing | Finding::Deleted, _) => Action::Restore,
         (Finding::Extra, Origin::Outdated) => Action::SetAside,
         (Finding::Extra, _) | (_, Origin::First | Origin::Own | Origin::Adopted) => Action::Upload,
-        (Finding::Later, Origin::Crashed { .. }) | (Finding::WholeUpload, _) => Action::Upload,
+        (Finding::Later, Origin::Crashed { .. }) => Action::Upload,
         (Finding::OtherAttributes, _) => Action::RestoreAttributes,
         (Finding::OtherContents | Finding::Later, Origin::Unknown) => Action::Refuse,
         (Finding::OtherContents | Finding::Later, _) => Action::SetAside,
@@ -137,6 +135,11 @@ pub(crate) fn decide(origin: Origin, finding: Finding) -> Action {
 pub(crate) fn may_follow(local: &Stat, stored: &Entry) -> bool {
     local.attributes.modified_ns > stored.attributes.modified_ns
         && (local.kind != Kind::File || local.stamp.bytes >= stored.content.bytes())
+}
+
+/// Whether a new file has a length at which a crash leaves one, which is most often zero.
+pub(crate) fn may_be_cut_short(bytes: u64) -> bool {
+    bytes.is_multiple_of(BLOCK_BYTES)
 }
 
 /// Whether a part of a file, which begins at `offset`, has zeros in a whole block where its stored version has none.
@@ -173,7 +176,7 @@ mod tests {
             "Wrote last, before a crash of the machine" => {
                 vec![rebooted.clone(), LastRun { closed_ms: Some(100), ..rebooted }]
             }
-            "The same, and has \"another version\" of any file" => return vec![Origin::Torn { until_ms: 100 }],
+            "The same, and any file may be torn" => return vec![Origin::Torn { until_ms: 100 }],
             "Is a copy of the one that wrote last, or has other mounts" => {
                 vec![LastRun { is_same_folder: false, ..own }, LastRun { cuts: 4, end: None, ..rebooted }]
             }

@@ -159,12 +159,13 @@ impl Opening {
     /// A reverted index or manifest needs the files that it names. The journal goes first, so that a start which is
     /// interrupted after the revert does not apply it later.
     fn cancel_deletions_if_reverting(&self, databases: &BTreeSet<Name>, replay: &Replay) -> Result<()> {
-        if !matches!(self.origin, Origin::Crashed { .. }) || self.barrier.journal.locked().is_empty() {
+        let Origin::Crashed { until_ms } = self.origin else { return Ok(()) };
+        if self.barrier.journal.locked().is_empty() {
             return Ok(());
         }
         let disk = &self.barrier.disk;
         let mut survey = Survey::of(disk, databases, &replay.catalog, &self.index, &self.options)?;
-        survey.find_later(disk, &replay.store, &replay.catalog)?;
+        survey.find_tears(until_ms, disk, &replay.store, &replay.catalog)?;
         if let Origin::Torn { .. } = survey.judge(self.origin) {
             self.folder.locked().remove_journal();
             *self.barrier.journal.locked() = Journal::default();
@@ -333,8 +334,8 @@ impl Opening {
         let (index, downloaded) = (std::mem::take(&mut self.index), std::mem::take(&mut self.downloaded));
         let mut survey = Survey::of(disk, &databases, catalog, &index, &self.options)?;
         survey.find_deleted(&self.barrier.journal.locked());
-        if let Origin::Crashed { .. } = self.origin {
-            survey.find_later(disk, store, catalog)?;
+        if let Origin::Crashed { until_ms } = self.origin {
+            survey.find_tears(until_ms, disk, store, catalog)?;
         }
         // The other machine may have changed a file since the check before the claim, and it is too late to refuse.
         let origin = if self.origin == Origin::Unknown { Origin::Copied } else { self.origin };

@@ -54,6 +54,9 @@ impl Opening {
             }
             _ => {}
         }
+        if let Some(names) = list(&plan.survey.torn_extras) {
+            log!("warning: these new files are kept, but a crash of the machine may have torn them: {names}");
+        }
         let mut changed = Vec::from_iter(plan.with(Action::Upload));
         changed.retain(|name| plan.survey.findings.get(name) == Some(&Finding::OtherContents));
         let (url, key) = (quoted(&self.url), key_flag(&self.url));
@@ -66,6 +69,12 @@ impl Opening {
                  `highwater db rollback {url} --at {before}{key}` undoes that"
             );
             return;
+        }
+        if let (Origin::Crashed { .. }, Some(names)) = (self.origin, list(plan.with(Action::RecordDeletion))) {
+            log!(
+                "these paths were deleted before the machine stopped, and stay deleted: {names}. `highwater db restore \
+                 {url} earlier/ --at {before}{key}` gives them"
+            );
         }
         changed.retain(|name| {
             plan.survey.scan.paths[name].attributes.modified_ns < catalog.entries[name].attributes.modified_ns

@@ -15,7 +15,7 @@ pub(super) fn reboot(place: &Place) {
 
 const DELETED: [&str; 3] = ["job", "folder", "tenant.db"];
 
-/// Restores what the start has stored to `copy`. `unsent` are further changes before the crash, which must not stay.
+/// Restores what the start has stored to `copy`. `unsent` are further changes before the crash.
 fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
     let mut place = Place::new(Kind::Server);
     for name in ["page", "job", "vanished", "zeroed", "manifest", "folder/moved"] {
@@ -63,7 +63,9 @@ fn crash_after_an_outage_keeps_rows_edits_and_deletions() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_that_may_be_torn_returns_with_the_whole_stored_state() {
-    for unsent in [("zeroed", [noise(1, 4_096), vec![0; 4_096]].concat()), ("manifest", b"2".to_vec())] {
+    for unsent in
+        [("zeroed", [noise(1, 4_096), vec![0; 4_096]].concat()), ("manifest", b"2".to_vec()), ("job.gz", Vec::new())]
+    {
         let place = crash_after_an_outage(&[unsent]);
         assert_eq!(read(&place, "copy/page").unwrap(), "old");
         assert_eq!(lost(&place, "data", "page"), ["new"]);

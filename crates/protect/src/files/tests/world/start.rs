@@ -5,7 +5,7 @@ use super::{Violation, World};
 use crate::files::entry::{Attributes, Kind, Stamp, Stat};
 use crate::files::local::disk::Scan;
 use crate::files::local::journal::Journal;
-use crate::files::local::plan::{Action, Finding, LastRun, has_new_zeros, may_follow, origin};
+use crate::files::local::plan::{Action, Finding, LastRun, has_new_zeros, may_be_cut_short, may_follow, origin};
 use crate::files::name::Name;
 use crate::files::reconcile::Plan;
 use crate::files::survey::Survey;
@@ -34,6 +34,18 @@ impl Starts {
             lines: String::new(),
             snapshot: None,
         }
+    }
+
+    /// Loses the unsynced contents of some files that were never stored.
+    fn empty_new_files(&mut self, mut disk: Tree, stored: &Tree) -> Tree {
+        for (_, state) in disk.iter_mut().filter(|(name, _)| !stored.contains_key(name)) {
+            if let State::File(bytes) = state
+                && self.random.below(8) == 0
+            {
+                bytes.clear();
+            }
+        }
+        disk
     }
 
     /// Loses unsynced writes of the stored files. Returns the paths that it has harmed.
@@ -72,6 +84,7 @@ impl World {
             (2, Some((older, cuts))) => self.start(older, Some(LastRun { cuts, ..rebooted })) == (stored, false),
             (3, _) => self.start(Tree::new(), None).0 == stored,
             _ => {
+                let local = self.starts.empty_new_files(local, &stored);
                 let mut disk = local.clone();
                 let harmed = self.starts.crash(&mut disk, &stored);
                 let (tree, keeps_rows) = self.start(disk.clone(), Some(rebooted));
@@ -80,8 +93,10 @@ impl World {
                 let expected =
                     |name| if harmed.contains(name) || has_shrunk(name) { &stored[name] } else { &local[name] };
                 let mut whole = Tree::from_iter(local.keys().map(|name| (name.clone(), expected(name).clone())));
-                // A reverted file belongs with the stored version of every other one.
-                if disk.iter().any(|(name, state)| state != expected(name)) {
+                // A reverted file belongs with the stored version of every other one, and a later one may name a new one.
+                let is_new_and_empty =
+                    |name, state: &State| !stored.contains_key(name) && *state == State::File(Vec::new());
+                if disk.iter().any(|(name, state)| state != expected(name) || is_new_and_empty(name, state)) {
                     whole.extend(stored);
                 }
                 keeps_rows && tree == whole
@@ -108,7 +123,9 @@ impl World {
             findings.insert(name.clone(), finding);
         }
         let paths = disk.iter().map(|(name, state)| (name.clone(), stat(state))).collect();
-        let mut survey = Survey { scan: Scan { paths, ..Scan::default() }, findings };
+        let mut torn_extras = Vec::from_iter(disk.keys().filter(|name| !stored.contains_key(name)).cloned());
+        torn_extras.retain(|name| matches!(&disk[name], State::File(bytes) if may_be_cut_short(bytes.len() as u64)));
+        let mut survey = Survey { scan: Scan { paths, ..Scan::default() }, findings, torn_extras };
         let origin = origin(&self.stored, last.as_ref());
         survey.find_deleted(&Journal::decode(&self.starts.lines));
         let plan = Plan::new(survey, origin, &BTreeSet::new());

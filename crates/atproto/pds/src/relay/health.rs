@@ -17,6 +17,8 @@ use thiserror::Error;
 
 /// How long a cursor that is behind may stand still.
 const STALL_MS: u64 = 60_000;
+/// What each lookup at a failing relay adds to the pause before the next round.
+const LOOKUP_PAUSE_MS: u64 = 5_000;
 /// How long a cursor that moves may take to reach an event.
 const LAG_MS: u64 = 2 * STALL_MS;
 
@@ -187,6 +189,10 @@ pub struct Health {
     last_check: Option<Evidence>,
     /// Since its last report, it has shown that it is up, and no later lookup has found it down or behind.
     is_up: bool,
+    /// Its last two cursors were the same and behind, or a lookup has found it lacking since.
+    is_stuck: bool,
+    /// A relay that fails its checks and has passed the lookups gets no more before this time.
+    lookups_from: u64,
     /// It last reported that it has given up on this host.
     is_offline: bool,
     /// Its cursor has advanced since its fault began.
@@ -318,7 +324,7 @@ impl Health {
         // A relay that is behind or has a fault is being checked already.
         let is_watched = self.check_at.is_some() && (self.behind_since.is_some() || self.fault.is_some());
         if newest > self.newest && !is_watched {
-            let due = local.now + if self.last_check == Some(Evidence::NoCursor) { BUSY_MS } else { SETTLE_MS };
+            let due = local.now + if self.is_silent() { BUSY_MS } else { SETTLE_MS };
             self.check_at = Some(self.check_at.map_or(due, |at| at.min(due)));
         }
         // The relay has told the introduction that its cursor is gone, so what it confirmed no longer holds.
@@ -356,6 +362,11 @@ impl Health {
         self.introduction.schedule_probes(now);
     }
 
+    /// Whether it is up and reports no cursor, so that frequent checks would only burden it.
+    fn is_silent(&self) -> bool {
+        self.last_check == Some(Evidence::NoCursor) || (self.is_up && self.last_check == Some(Evidence::Failure))
+    }
+
     /// Whether a response without a cursor says less than the earlier ones, as that of a proxy does.
     fn has_lost_method(&self, status: Option<&str>) -> bool {
         match status {
@@ -366,12 +377,13 @@ impl Health {
 
     /// Takes a check that has failed with status 429. That shows that the relay is up, and excuses no stall that has begun.
     pub fn rate_limited(&mut self, local: Local, newest: u64) {
-        self.is_up |= self.behind_since.is_none() || self.phase == Phase::Unchecked;
+        self.is_up |= !self.is_stuck;
         self.checked(local, newest, Check::Failed);
     }
 
     /// A lookup has found the relay down or behind, so time counts against it again.
     pub fn found_lacking(&mut self, now: u64) {
+        self.is_stuck = true;
         if std::mem::take(&mut self.is_up) && self.last_check == Some(Evidence::Failure) {
             self.behind_since.get_or_insert(now);
             self.check_at = Some(now + STALL_MS / 2);
@@ -413,6 +425,7 @@ impl Health {
         let has_moved = cursor > Some(known);
         self.has_resumed = self.fault.is_some() && (self.has_resumed || has_moved && previous.is_some());
         if let Some(cursor) = cursor {
+            self.is_stuck = is_behind && !has_moved;
             // After a restart, `known` is the confirmed event, which a resting cursor is below.
             let is_unprobed = cursor != known || matches!(self.cursor, Cursor::MayRest(_));
             let may_rest = is_behind && cursor > 0 && is_unprobed;
@@ -477,8 +490,9 @@ impl Health {
     #[must_use]
     pub fn cursor_to_look_up(&self, now: u64) -> Option<u64> {
         if self.last_check == Some(Evidence::Failure) {
-            // A relay that counts as up must show that after each check.
-            let is_due = (self.is_up && self.confirmed < self.newest) || now >= self.behind_since? + STALL_MS / 2;
+            // A relay that counts as up must keep showing that.
+            let is_due = (self.is_up && self.confirmed < self.newest && now >= self.lookups_from)
+                || now >= self.behind_since? + STALL_MS / 2;
             return is_due.then_some(self.cursor.seq().unwrap_or(0));
         }
         let cursor = self.doubtful_cursor(now)?;
@@ -490,6 +504,7 @@ impl Health {
         let has_read = findings.contains(&Finding::Read);
         if self.last_check == Some(Evidence::Failure) {
             self.is_up = true;
+            self.lookups_from = local.now + (STALL_MS / 2).max(findings.len() as u64 * LOOKUP_PAUSE_MS);
             if has_read && local.subscribed {
                 self.fault.take_if(|fault| *fault == Fault::Unread);
             }

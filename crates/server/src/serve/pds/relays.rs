@@ -209,7 +209,7 @@ impl Relays {
             let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return };
             let finding = match self.repo_status(relay, row.did.as_str()) {
                 // The relay is up, and does not tell.
-                Ok(Lookup::Failed(_)) | Err(RelayError::Status(429) | RelayError::WebPage) => return,
+                Err(RelayError::Status(429)) => return,
                 Ok(lookup) => lookup.finding(row.position(), row.head.map(|head| head.rev), &events),
                 Err(_) => None,
             };

@@ -302,11 +302,23 @@ fn rate_limited_check_is_a_notice_while_the_relay_may_be_connected() {
 }
 
 #[test]
-fn rate_limited_check_excuses_no_stall() {
+fn rate_limited_checks_excuse_a_lag_and_no_stall() {
+    for (cursor, expected) in [(4, Some(Fault::Unread)), (5, None)] {
+        let mut health = Health::default();
+        check(&mut health, 0, "active", Some(4));
+        check(&mut health, 5, "active", Some(cursor));
+        health.rate_limited(at(30), 10);
+        health.rate_limited(at(90), 10);
+        assert_eq!(health.fault(), expected);
+    }
+}
+
+#[test]
+fn failing_relay_gets_a_pause_for_each_lookup() {
     let mut health = Health::default();
-    check(&mut health, 0, "active", Some(4));
-    health.rate_limited(at(30), 10);
-    assert_eq!(check(&mut health, 60, "active", Some(4)), Some(Fault::Unread));
+    health.rate_limited(at(0), 10);
+    health.looked_up(at(0), 0, &[Finding::Read; 40]);
+    assert_eq!([199_000, 200_000].map(|now| health.cursor_to_look_up(now)), [None, Some(0)]);
 }
 
 #[test]

@@ -92,7 +92,12 @@ impl Survey {
     /// Decides for all paths together whether a crash has left them usable.
     pub fn judge(&self, origin: Origin) -> Origin {
         let Origin::Crashed { until_ms } = origin else { return origin };
-        let reverts_a_file = self.findings.keys().any(|name| self.action(name, origin) == Action::SetAside);
+        let reverts_a_file = self.findings.keys().any(|name| match self.action(name, origin) {
+            Action::SetAside => true,
+            // A write that the crash has lost whole leaves only its modification time.
+            Action::RestoreAttributes => !self.is_directory(name),
+            _ => false,
+        });
         if reverts_a_file || !self.torn_extras.is_empty() { Origin::Torn { until_ms } } else { origin }
     }
 

@@ -42,7 +42,7 @@ fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
     let start = place.sql("URL data/", "data/app.db", ROWS);
     assert_eq!(start.ok(), "1,2\n");
     start.fails(0, &["are restored: ", "vanished"]);
-    for (name, _) in unsent {
+    for (name, _) in unsent.iter().filter(|(_, bytes)| bytes != b"old") {
         start.fails(0, &["are not the stored ones", name]);
     }
     place.run("db restore URL copy/").ok();
@@ -63,9 +63,12 @@ fn crash_after_an_outage_keeps_rows_edits_and_deletions() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn file_that_may_be_torn_returns_with_the_whole_stored_state() {
-    for unsent in
-        [("zeroed", [noise(1, 4_096), vec![0; 4_096]].concat()), ("manifest", b"2".to_vec()), ("job.gz", Vec::new())]
-    {
+    for unsent in [
+        ("zeroed", [noise(1, 4_096), vec![0; 4_096]].concat()),
+        ("manifest", b"2".to_vec()),
+        ("job.gz", Vec::new()),
+        ("manifest", b"old".to_vec()),
+    ] {
         let place = crash_after_an_outage(&[unsent]);
         assert_eq!(read(&place, "copy/page").unwrap(), "old");
         assert_eq!(lost(&place, "data", "page"), ["new"]);

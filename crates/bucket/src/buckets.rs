@@ -254,8 +254,10 @@ impl backend::Buckets for Buckets {
     }
 
     fn needs_repair(&self, url: &str) -> bool {
-        // Only that thread finds damage, and an earlier start of it may have failed.
-        self.stream(url).inspect(|_| self.start_upkeep()).is_ok_and(|stream| stream.needs_repair())
+        let Ok(stream) = self.stream(url) else { return false };
+        // Only the upkeep thread finds damage, and an earlier start of it may have failed.
+        self.start_upkeep();
+        stream.needs_repair()
     }
 
     fn audit_once(&self, url: &str) {

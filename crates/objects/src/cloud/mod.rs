@@ -91,7 +91,8 @@ impl CloudStore {
             Scheme::File => bail!("a directory is not a provider's bucket"),
         };
         let runtime = Arc::new(Builder::new_current_thread().enable_all().build().context("cannot start the runtime")?);
-        let (driven, (_until_dropped, dropped)) = (runtime.clone(), oneshot::channel());
+        let driven = runtime.clone();
+        let (_until_dropped, dropped) = oneshot::channel();
         // Tokio would panic if it could not start a worker. Without this thread, callers drive their own connections.
         drop(std::thread::Builder::new().name("s3".into()).spawn(move || driven.block_on(dropped)));
         Ok(Self {

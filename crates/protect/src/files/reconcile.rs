@@ -42,7 +42,7 @@ pub(crate) struct Plan {
 impl Plan {
     /// `own` are the paths that a new directory had before its download.
     pub fn new(survey: Survey, origin: Origin, own: &BTreeSet<String>) -> Self {
-        let origin = survey.judge(origin);
+        let origin = survey.refine_origin(origin);
         let mut actions = BTreeMap::new();
         for (name, finding) in &survey.findings {
             let is_own = *finding == Finding::Extra && own.contains(&name.to_string());

@@ -90,7 +90,7 @@ impl Survey {
     }
 
     /// Decides for all paths together whether a crash has left them usable.
-    pub fn judge(&self, origin: Origin) -> Origin {
+    pub fn refine_origin(&self, origin: Origin) -> Origin {
         let Origin::Crashed { until_ms } = origin else { return origin };
         let reverts_a_file = self.findings.keys().any(|name| match self.action(name, origin) {
             Action::SetAside => true,

@@ -33,7 +33,7 @@ pub enum Finding {
 }
 
 impl Lookup {
-    /// Judges an account's unconfirmed `events`, oldest first. `None` if the relay lacks one or the lookup failed.
+    /// Checks an account's unconfirmed `events`, oldest first. `None` if the relay lacks one or the lookup failed.
     #[must_use]
     pub fn finding(&self, position: Option<Position>, rev: Option<Tid>, events: &[Kind]) -> Option<Finding> {
         let mut unproven = events;

@@ -166,7 +166,7 @@ impl Opening {
         let disk = &self.barrier.disk;
         let mut survey = Survey::of(disk, databases, &replay.catalog, &self.index, &self.options)?;
         survey.find_tears(until_ms, disk, &replay.store, &replay.catalog)?;
-        if let Origin::Torn { .. } = survey.judge(self.origin) {
+        if let Origin::Torn { .. } = survey.refine_origin(self.origin) {
             self.folder.locked().remove_journal();
             *self.barrier.journal.locked() = Journal::default();
         }

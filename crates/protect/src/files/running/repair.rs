@@ -1,4 +1,4 @@
-//! Replaces what the store has lost, whoever has found that. It runs between cuts, so that none is confirmed on top of
+//! Replaces what the store has lost, as found by an audit or a command. It runs between cuts, so that none is confirmed on top of
 //! the damage.
 
 use super::host::OsHost;

@@ -30,6 +30,8 @@ pub(crate) struct Barrier {
     pub mounts: Mutex<Mounts>,
     watched: Mutex<(Watcher, Inbox)>,
     pub journal: Mutex<Journal>,
+    /// A file has changed since the disk was last synced.
+    pub(super) has_unsynced_changes: AtomicBool,
     /// Signals the end of a cut.
     pub has_cut: Condvar,
     pub cutter: OnceLock<Thread>,
@@ -57,6 +59,7 @@ impl Barrier {
             disk,
             watched: Mutex::new((watcher, Inbox::new(now_ms()))),
             journal: Mutex::default(),
+            has_unsynced_changes: false.into(),
             has_cut: Condvar::new(),
             cutter: OnceLock::new(),
             writer: OnceLock::new(),
@@ -82,6 +85,7 @@ impl Barrier {
                         self.journal.locked().note_event(name.clone(), inbox.next_pass());
                     }
                     if is_file {
+                        self.has_unsynced_changes.store(true, SeqCst);
                         let touch = if closed.contains(&path) { Touch::Closed } else { Touch::Changed };
                         inbox.add(name, touch, open);
                     }

@@ -5,7 +5,9 @@ use super::entry::{CHUNK_BYTES_MAX, Content, Kind, Pinned as _, Stat, hash, rang
 use super::local::disk::{Disk, Scan};
 use super::local::index::Index;
 use super::local::journal::Journal;
-use super::local::plan::{Action, BLOCK_BYTES, Finding, Origin, decide, has_new_zeros, may_be_cut_short, may_follow};
+use super::local::plan::{
+    Action, BLOCK_BYTES, Crash, Finding, Origin, decide, has_new_zeros, may_be_cut_short, may_follow,
+};
 use super::name::Name;
 use super::store::reader::{Store, is_damage};
 use crate::error::Result;
@@ -73,16 +75,18 @@ impl Survey {
     }
 
     /// After a crash, marks the differing paths that show no sign of it, and notes the extra files that do.
-    pub fn find_tears(&mut self, until_ms: u64, disk: &Disk, store: &Store, catalog: &Catalog) -> Result<()> {
+    pub fn find_tears(&mut self, crash: Crash, disk: &Disk, store: &Store, catalog: &Catalog) -> Result<()> {
         for (name, finding) in &mut self.findings {
             let Some(stat) = self.scan.paths.get(name) else { continue };
-            if *finding == Finding::OtherContents && is_later(disk, store, catalog, name, stat)? {
+            if *finding == Finding::OtherContents {
+                *finding = examine(crash, disk, store, catalog, name, stat)?;
+            } else if *finding == Finding::OtherAttributes && stat.kind != Kind::Directory && crash.was_synced(stat) {
                 *finding = Finding::Later;
             }
+            let is_exposed = !crash.was_synced(stat) && stat.stamp.changed_ms() <= crash.until_ms;
             // The first cut reports a file that cannot be read.
             let is_torn = || may_be_cut_short(stat.stamp.bytes) || has_zeros_from(disk, name, 0).unwrap_or(true);
-            if *finding == Finding::Extra && stat.kind == Kind::File && stat.stamp.changed_ms() <= until_ms && is_torn()
-            {
+            if *finding == Finding::Extra && stat.kind == Kind::File && is_exposed && is_torn() {
                 self.torn_extras.push(name.clone());
             }
         }
@@ -118,14 +122,26 @@ impl Survey {
     }
 }
 
-fn is_later(disk: &Disk, store: &Store, catalog: &Catalog, name: &Name, stat: &Stat) -> Result<bool> {
+/// What a crash has left of a path whose contents differ.
+fn examine(crash: Crash, disk: &Disk, store: &Store, catalog: &Catalog, name: &Name, stat: &Stat) -> Result<Finding> {
     let entry = &catalog.entries[name];
+    let extends = || disk.extends(name, stat, &entry.content);
     // The stored version is then only the beginning of an upload, whose zeros may be its own unless they end it.
-    if catalog.pending.contains(name) && disk.extends(name, stat, &entry.content) {
+    if catalog.pending.contains(name) && extends() {
         let last_block = stat.stamp.bytes.saturating_sub(1) / BLOCK_BYTES * BLOCK_BYTES;
-        return Ok(!has_zeros_from(disk, name, last_block)?);
+        let is_whole = crash.was_synced(stat) || !has_zeros_from(disk, name, last_block)?;
+        return Ok(if is_whole { Finding::Continued } else { Finding::OtherContents });
     }
-    Ok(may_follow(stat, entry) && (stat.kind != Kind::File || !has_lost_block(disk, store, name, &entry.content)?))
+    let is_later = if crash.was_synced(stat) {
+        true
+    } else if stat.kind == Kind::File {
+        may_follow(stat, entry)
+            && (crash.has_spared(entry, stat) || extends())
+            && !has_lost_block(disk, store, name, &entry.content)?
+    } else {
+        may_follow(stat, entry)
+    };
+    Ok(if is_later { Finding::Later } else { Finding::OtherContents })
 }
 
 /// A stored chunk is downloaded only if the local file has zeros in its place.

@@ -5,6 +5,7 @@ use super::index::Index;
 use super::journal::Journal;
 use super::mappings;
 use super::plan::LastRun;
+use super::position::Position;
 use crate::error::{Error, Result};
 use crate::files::catalog::{Cut, WriterId};
 use crate::files::format::encode_cut;
@@ -55,20 +56,6 @@ pub(crate) struct Record {
     pub logs: Vec<String>,
     /// With others, a folder may hold an older state of its files.
     pub mounts: BTreeSet<String>,
-}
-
-/// How far the catalog goes with the last cut that the directory has begun.
-#[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Position {
-    pub cuts: u64,
-    /// Damage can hide how many cuts a stream has, but not where it ends.
-    pub end: u64,
-}
-
-impl Position {
-    fn encode(self) -> Vec<u8> {
-        [self.cuts, self.end].map(u64::to_le_bytes).concat()
-    }
 }
 
 /// The files of a directory, as the `protect` on this machine last saw them.
@@ -255,9 +242,7 @@ impl Folder {
             drop(fs::remove_file(folder.path.join(STATUS)));
             // This start may find losses that the operator has not seen.
             drop(fs::remove_file(Request::Dismiss.file(root)));
-            let cuts = fs::read(folder.path.join(CUTS)).unwrap_or_default();
-            let field = |index: usize| cuts.as_chunks().0.get(index).map_or(0, |bytes| u64::from_le_bytes(*bytes));
-            folder.position = Position { cuts: field(0), end: field(1) };
+            folder.position = Position::decode(&fs::read(folder.path.join(CUTS)).unwrap_or_default());
             folder.record = Record::of(root);
         }
         if folder.record.as_ref().is_some_and(|record| record.version > VERSION) {
@@ -366,6 +351,10 @@ impl Folder {
         Ok(())
     }
 
+    pub fn position(&self) -> Position {
+        self.position
+    }
+
     pub fn set_position(&mut self, position: Position) {
         self.position = position;
         if let Some(lock) = &self.lock {
@@ -377,7 +366,7 @@ impl Folder {
     /// Must precede the cut's append at `offset`, so that only an older state of the directory is behind the catalog.
     pub fn begin_cut(&mut self, cut: &Cut, offset: u64) {
         let bytes: usize = encode_cut(cut).map(|frame| frame.len()).sum();
-        self.set_position(Position { cuts: self.position.cuts + 1, end: offset + bytes as u64 });
+        self.set_position(Position { cuts: self.position.cuts + 1, end: offset + bytes as u64, synced_ms: None });
     }
 
     pub fn load_journal(&self) -> Journal {

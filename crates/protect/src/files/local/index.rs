@@ -1,13 +1,12 @@
 //! Remembers which local files are known to be stored, so that a restart reads none of them. It is only a cache.
 
+use super::plan::WRITEBACK_MS;
 use crate::files::entry::{Entry, Hash, Stamp, hash};
 use crate::files::format::put_entry;
 use crate::files::name::Name;
 use highwater_base::codec::Writer;
 use std::collections::HashMap;
 
-/// A power loss can keep a file's times and lose its contents, if it was written this recently.
-const WRITEBACK_MS: u64 = 600_000;
 /// Is hashed into the checksum, so that an index of another version is ignored.
 const VERSION: &[u8] = b"highwater index 1";
 

@@ -11,4 +11,5 @@ pub(crate) mod journal;
 pub(crate) mod mappings;
 pub(crate) mod mounts;
 pub(crate) mod plan;
+pub(crate) mod position;
 pub(crate) mod spool;

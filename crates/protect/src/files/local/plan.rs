@@ -8,6 +8,8 @@ use crate::files::entry::{Entry, Kind, Stat};
 
 /// A file system loses unsynced data in blocks of this size.
 pub(crate) const BLOCK_BYTES: u64 = 4_096;
+/// A power loss can keep a file's times and lose its contents, if it was written this recently.
+pub(crate) const WRITEBACK_MS: u64 = 600_000;
 
 /// How the directory relates to the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,14 +92,37 @@ impl Origin {
     }
 }
 
+/// Which changes a crash of the machine may have torn.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Crash {
+    /// See [`super::position::Position::synced_ms`].
+    pub synced_ms: Option<u64>,
+    pub until_ms: u64,
+}
+
+impl Crash {
+    pub fn was_synced(self, local: &Stat) -> bool {
+        Some(local.stamp.changed_ms()) <= self.synced_ms
+    }
+
+    /// Whether the stored version had reached the disk. A file with a later time can otherwise have blocks from before
+    /// a confirmed write, and nothing in it shows that.
+    pub fn has_spared(self, stored: &Entry, local: &Stat) -> bool {
+        let age_ms = local.attributes.modified_ns.saturating_sub(stored.attributes.modified_ns) / 1_000_000;
+        self.synced_ms.is_some() || age_ms > WRITEBACK_MS.cast_signed()
+    }
+}
+
 /// A path, compared with the catalog.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Finding {
     Same,
     OtherAttributes,
     OtherContents,
-    /// It differs, [may follow](may_follow) the stored version, and has no [new zeros](has_new_zeros).
+    /// It differs, and a crash has not visibly torn it or taken a confirmed write from it.
     Later,
+    /// It is a pending upload, and begins with the part that is stored.
+    Continued,
     Missing,
     /// It is missing, and the last run has seen it go.
     Deleted,
@@ -124,7 +149,7 @@ pub(crate) fn decide(origin: Origin, finding: Finding) -> Action {
         (Finding::Missing | Finding::Deleted, _) => Action::Restore,
         (Finding::Extra, Origin::Outdated) => Action::SetAside,
         (Finding::Extra, _) | (_, Origin::First | Origin::Own | Origin::Adopted) => Action::Upload,
-        (Finding::Later, Origin::Crashed { .. }) => Action::Upload,
+        (Finding::Later, Origin::Crashed { .. }) | (Finding::Continued, _) => Action::Upload,
         (Finding::OtherAttributes, _) => Action::RestoreAttributes,
         (Finding::OtherContents | Finding::Later, Origin::Unknown) => Action::Refuse,
         (Finding::OtherContents | Finding::Later, _) => Action::SetAside,

@@ -15,10 +15,11 @@ use crate::files::damage;
 use crate::files::entry::Kind;
 use crate::files::handover::Handover;
 use crate::files::local::disk::{Disk, Scan};
-use crate::files::local::folder::{Folder, Position, Record};
+use crate::files::local::folder::{Folder, Record};
 use crate::files::local::index::Index;
 use crate::files::local::journal::Journal;
-use crate::files::local::plan::{self, Action, Finding, Origin, decide};
+use crate::files::local::plan::{self, Action, Crash, Finding, Origin, decide};
+use crate::files::local::position::Position;
 use crate::files::losses;
 use crate::files::name::Name;
 use crate::files::reconcile::{Plan, Reconciled};
@@ -140,7 +141,7 @@ impl Opening {
     /// The position of a directory that has just been made equal to the catalog.
     fn position(&self) -> Position {
         let replay = self.replay.as_ref().expect("the catalog is claimed");
-        Position { cuts: replay.catalog.cuts, end: replay.decoded }
+        Position { cuts: replay.catalog.cuts, end: replay.decoded, synced_ms: None }
     }
 
     /// Takes over the deletions that the last run could not store. `is_wiped` says that no database is left.
@@ -165,12 +166,16 @@ impl Opening {
         }
         let disk = &self.barrier.disk;
         let mut survey = Survey::of(disk, databases, &replay.catalog, &self.index, &self.options)?;
-        survey.find_tears(until_ms, disk, &replay.store, &replay.catalog)?;
+        survey.find_tears(self.crash(until_ms), disk, &replay.store, &replay.catalog)?;
         if let Origin::Torn { .. } = survey.refine_origin(self.origin) {
             self.folder.locked().remove_journal();
             *self.barrier.journal.locked() = Journal::default();
         }
         Ok(())
+    }
+
+    fn crash(&self, until_ms: u64) -> Crash {
+        Crash { synced_ms: self.folder.locked().position().synced_ms, until_ms }
     }
 
     fn own_paths(&self) -> BTreeSet<String> {
@@ -335,7 +340,7 @@ impl Opening {
         let mut survey = Survey::of(disk, &databases, catalog, &index, &self.options)?;
         survey.find_deleted(&self.barrier.journal.locked());
         if let Origin::Crashed { until_ms } = self.origin {
-            survey.find_tears(until_ms, disk, store, catalog)?;
+            survey.find_tears(self.crash(until_ms), disk, store, catalog)?;
         }
         // The other machine may have changed a file since the check before the claim, and it is too late to refuse.
         let origin = if self.origin == Origin::Unknown { Origin::Copied } else { self.origin };

@@ -37,7 +37,7 @@ const CHORE_INTERVAL: Duration = Duration::from_secs(5);
 const RECHECKS_PER_CHORE: usize = 1_000;
 const INDEX_INTERVAL: Duration = Duration::from_secs(60);
 /// A further write within a tick of the kernel's clock would keep the stamp.
-const CLOCK_TICK_MS: u64 = 20;
+pub(super) const CLOCK_TICK_MS: u64 = 20;
 /// A first start with no more files than this, and no more than `--files-wait` in all, leaves none pending.
 const FEW_FILES: usize = 256;
 /// A server's limit for one stream.

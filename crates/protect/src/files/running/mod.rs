@@ -9,6 +9,7 @@ mod pause;
 mod reader;
 mod repair;
 mod shared;
+mod syncing;
 mod upkeep;
 
 pub(crate) use shared::{Members, Membership};
@@ -59,12 +60,17 @@ impl Running {
             whole_condition: Mutex::default(),
             is_damaged: false.into(),
             is_stream_lost: false.into(),
+            syncer: OnceLock::new(),
         };
         let logs = if opening.config.has_default_logs() { Vec::new() } else { opening.config.logs.clone() };
         Self { shared: Arc::new(shared), logs, result: Arc::default() }
     }
 
     pub fn start(&self, opening: Opening, members: Arc<dyn Members>, retention: Option<Retention>) -> Result<()> {
+        let shared = self.shared.clone();
+        let syncer =
+            Builder::new().name("syncing".into()).spawn(move || syncing::run(&shared)).map_err(Error::no_thread)?;
+        self.shared.syncer.get_or_init(|| syncer.thread().clone());
         let (shared, result, databases) = (self.shared.clone(), self.result.clone(), members.clone());
         let cut = move || {
             shared.barrier.cutter.get_or_init(std::thread::current);

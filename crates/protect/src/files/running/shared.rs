@@ -18,6 +18,7 @@ use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::thread::Thread;
 
 /// Changes that wait this long come faster than the link takes them, or a request hangs.
 const BEHIND_MS: u64 = 15_000;
@@ -83,6 +84,8 @@ pub(super) struct Shared {
     pub is_damaged: AtomicBool,
     /// That stream was deleted or replaced.
     pub is_stream_lost: AtomicBool,
+    /// Runs [`super::syncing::run`].
+    pub syncer: OnceLock<Thread>,
 }
 
 impl Shared {
@@ -91,7 +94,7 @@ impl Shared {
         OsFiles::default().identity(&self.barrier.disk.root) == self.identity
     }
 
-    /// Makes the deletions so far outlive a crash, although the store does not have them.
+    /// Makes the deletions so far outlive a crash, although the store does not have them. Other changes follow soon.
     pub fn sync_deletions(&self) {
         let folder = self.folder.locked();
         self.barrier.inbox(|_| ());
@@ -101,6 +104,9 @@ impl Shared {
         }
         let lines = self.barrier.journal.locked().take_lines(|name| matches!(self.barrier.disk.stat(name), Ok(None)));
         folder.append_to_journal(&lines);
+        if let Some(syncer) = self.syncer.get() {
+            syncer.unpark();
+        }
     }
 
     /// Writes the status for other processes, and returns its condition.

@@ -312,7 +312,7 @@ impl Stored {
                 let problem = match finding {
                     Finding::Same | Finding::OtherAttributes => continue,
                     Finding::OtherContents if is_lagging_log(name) => continue,
-                    Finding::OtherContents | Finding::Later => "it differs from the stored file",
+                    Finding::OtherContents | Finding::Later | Finding::Continued => "it differs from the stored file",
                     Finding::Missing | Finding::Deleted => "it is stored, but missing here",
                     Finding::Extra => "it is not stored",
                 };

@@ -6,11 +6,23 @@ use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, ROWS, insert};
 use crate::content::stock_write;
+use crate::fixture::wait_for;
 use std::fs;
+use std::time::UNIX_EPOCH;
 
 pub(super) fn reboot(place: &Place) {
     let record = read(place, "data/.highwater/files.json").expect("a record");
     write(place, "data/.highwater/files.json", record.replace(r#""boot":""#, r#""boot":"earlier"#));
+}
+
+/// Waits until the run has recorded a sync after the last write to this file.
+fn await_sync(place: &Place, name: &str) {
+    let written = place.path(name).metadata().and_then(|file| file.modified()).expect("the path exists");
+    let written_ms = written.duration_since(UNIX_EPOCH).expect("a recent time").as_millis() as u64;
+    wait_for("a sync", || {
+        let position = fs::read(place.path("data/.highwater/cuts")).ok()?;
+        (u64::from_le_bytes(*position.as_chunks().0.get(2)?) >= written_ms).then_some(())
+    });
 }
 
 const DELETED: [&str; 3] = ["job", "folder", "tenant.db"];
@@ -18,7 +30,7 @@ const DELETED: [&str; 3] = ["job", "folder", "tenant.db"];
 /// Restores what the start has stored to `copy`. `unsent` are further changes before the crash.
 fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
     let mut place = Place::new(Kind::Server);
-    for name in ["page", "job", "vanished", "zeroed", "manifest", "folder/moved"] {
+    for name in ["page", "job", "vanished", "zeroed", "manifest", "shrunk", "folder/moved"] {
         write(&place, &format!("data/{name}"), "old");
     }
     stock_write(&place.path("data/tenant.db"), CREATE);
@@ -31,7 +43,11 @@ fn crash_after_an_outage(unsent: &[(&str, Vec<u8>)]) -> Place {
     fs::remove_file(place.path("data/tenant.db")).expect("the path exists");
     fs::rename(place.path("data/folder"), place.path("data/renamed")).expect("the path exists");
     stock_write(&place.path("data/app.db"), &insert(2));
+    // Only the sync tells these two from torn files.
+    write(&place, "data/shrunk", "1");
+    write(&place, "data/lock", "");
     confirm(&gated);
+    await_sync(&place, "data/lock");
     drop(gated);
     fs::remove_file(place.path("data/vanished")).expect("the path exists");
     for (name, bytes) in unsent {
@@ -58,6 +74,21 @@ fn crash_after_an_outage_keeps_rows_edits_and_deletions() {
     let place = crash_after_an_outage(&[]);
     assert_eq!(read(&place, "copy/page").unwrap(), "new");
     assert_eq!(DELETED.map(|name| place.path("copy").join(name).exists()), [false; 3]);
+    assert_eq!(read(&place, "copy/shrunk").unwrap(), "1");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn later_time_does_not_hide_the_loss_of_a_confirmed_write() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/balance", "10");
+    let gated = place.gated("URL data/ --files");
+    write(&place, "data/balance", "20");
+    confirm(&gated);
+    drop(gated);
+    write(&place, "data/balance", "10");
+    reboot(&place);
+    assert_eq!(place.run("protect URL data/ -- cat data/balance").ok(), "20");
 }
 
 #[test]

@@ -2,8 +2,10 @@
 //!
 //! Only their owner can read new files and directories. Those that exist keep their modes.
 
+use crate::blocking::BlockingCalls;
 use crate::mounts::SeenDirectories;
 use crate::store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
+use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::LocalBoxFuture;
 use highwater_base::{Digest, Lock as _, Millis};
@@ -18,9 +20,12 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 /// Held while a file in its directory is compared and replaced. No URL can have this name, and no incarnation.
 const LOCK_FILE: &str = "_0000000000000000";
 const LOCK_RETRY: Duration = Duration::from_millis(2);
+/// A disk that spins up, or syncs behind another program's writes, needs seconds.
+const DISK_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// Like the mounts themselves, this belongs to the whole process.
 static SEEN: Mutex<SeenDirectories> = Mutex::new(SeenDirectories::new());
+static CALLS: BlockingCalls = BlockingCalls::new();
 
 /// The whole file system. An object's name is its absolute path without the first slash.
 pub struct FileSystem;
@@ -44,27 +49,10 @@ impl Store for FileSystem {
     }
 }
 
+#[derive(Clone, Copy)]
 struct Files {
-    /// How long to wait for another process's lock.
+    /// How long to wait for the disk, or for another process's lock.
     timeout: Duration,
-}
-
-/// Runs a request when it is polled.
-fn request<'a, T>(name: &str, run: impl FnOnce(&Path) -> io::Result<T> + 'a) -> Pending<'a, T> {
-    let path = PathBuf::from(format!("/{name}"));
-    async move {
-        while_mounted(&path, run).map_err(|error| {
-            let text = format!("{}: {error}", path.display());
-            match error.kind() {
-                ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory => {
-                    Fault::Denied(text)
-                }
-                ErrorKind::Unsupported => Fault::Unsupported(text),
-                _ => Fault::Unavailable(text),
-            }
-        })
-    }
-    .boxed_local()
 }
 
 /// A result counts only if the disk was there both before and after the request.
@@ -136,6 +124,29 @@ fn entries(path: &Path, is_wanted: impl Fn(&str, fs::FileType) -> bool) -> io::R
 }
 
 impl Files {
+    /// Runs a request when it is polled.
+    fn request<T: Send + 'static>(
+        self,
+        name: &str,
+        run: impl FnOnce(&Path) -> io::Result<T> + Clone + Send + 'static,
+    ) -> Pending<'static, T> {
+        let path = PathBuf::from(format!("/{name}"));
+        async move {
+            let target = path.clone();
+            CALLS.run(self.timeout.max(DISK_TIMEOUT_MIN), move || while_mounted(&target, run)).map_err(|error| {
+                let text = format!("{}: {error}", path.display());
+                match error.kind() {
+                    ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory => {
+                        Fault::Denied(text)
+                    }
+                    ErrorKind::Unsupported => Fault::Unsupported(text),
+                    _ => Fault::Unavailable(text),
+                }
+            })
+        }
+        .boxed_local()
+    }
+
     fn lock(&self, directory: &Path) -> io::Result<File> {
         let file = File::options().create(true).append(true).mode(0o600).open(directory.join(LOCK_FILE))?;
         give_to_owner_of(directory, &directory.join(LOCK_FILE));
@@ -181,15 +192,18 @@ impl Files {
 
 impl Objects for Files {
     fn get<'a>(&'a self, name: &'a str) -> Pending<'a, Option<Object>> {
-        request(name, |path| Ok(read(path)?.map(|bytes| Object { version: version(&bytes), bytes: bytes.into() })))
+        self.request(name, |path| Ok(read(path)?.map(|bytes| Object { version: version(&bytes), bytes: bytes.into() })))
     }
 
     fn put<'a>(&'a self, name: &'a str, bytes: Vec<u8>, condition: Condition) -> Pending<'a, bool> {
-        request(name, move |path| self.write(path, &bytes, &condition))
+        let (files, bytes) = (*self, Bytes::from(bytes));
+        self.request(name, move |path| files.write(path, &bytes, &condition))
     }
 
     fn list<'a>(&'a self, folder: &'a str, after: Option<&'a str>, limit: usize) -> Pending<'a, Vec<Listed>> {
-        request(folder, move |path| {
+        let after = after.map(str::to_owned);
+        self.request(folder, move |path| {
+            let after = after.as_deref();
             let names = entries(path, |name, kind| !kind.is_dir() && !name.starts_with('.') && Some(name) > after)?;
             let mut listed = Vec::new();
             for name in names.into_iter().take(limit) {
@@ -203,11 +217,11 @@ impl Objects for Files {
     }
 
     fn folders<'a>(&'a self, folder: &'a str) -> Pending<'a, Vec<String>> {
-        request(folder, |path| entries(path, |_, kind| kind.is_dir()))
+        self.request(folder, |path| entries(path, |_, kind| kind.is_dir()))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Pending<'a, ()> {
-        request(name, |path| unless_missing(fs::remove_file(path)).map(drop))
+        self.request(name, |path| unless_missing(fs::remove_file(path)).map(drop))
     }
 }
 

@@ -6,7 +6,7 @@
 //! # Modules
 //! - `store`: what a provider must offer; `location`: URLs; `spelling`: advice for the URLs of Litestream
 //! - `cloud`: S3, Google Cloud Storage and Azure, with one module each; `profile`: their credentials as text
-//! - `folder`, `mounts`: a directory as a provider; `memory`: a provider with faults, for simulations
+//! - `folder`, `mounts`, `blocking`: a directory as a provider; `memory`: a provider with faults, for simulations
 //! - `seal`: the frame and the cipher of an object
 //!
 //! # Invariants
@@ -16,6 +16,7 @@
 //! # Must not depend on
 //! Any workspace crate other than `base` and `parallel`.
 
+mod blocking;
 #[cfg(feature = "cloud")]
 pub mod cloud;
 mod folder;

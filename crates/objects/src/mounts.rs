@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identity {
     mount: Mount,
     inode: u64,
+    /// A new directory often gets the inode of a deleted one.
+    born: Option<SystemTime>,
 }
 
 /// Source: statx(2). Since Linux 6.8, a mount has such an ID, which is higher than that of every earlier one.
@@ -43,11 +46,15 @@ impl Mount {
 }
 
 /// The directories on the way to every object that was requested.
-pub(crate) struct SeenDirectories(BTreeMap<PathBuf, Identity>);
+pub(crate) struct SeenDirectories {
+    present: BTreeMap<PathBuf, Identity>,
+    /// One that was only moved away may return, in place of the one that a write has created meanwhile.
+    vanished: BTreeMap<PathBuf, Identity>,
+}
 
 impl SeenDirectories {
     pub(crate) const fn new() -> Self {
-        Self(BTreeMap::new())
+        Self { present: BTreeMap::new(), vanished: BTreeMap::new() }
     }
 
     /// Notes the directories of `path`, and fails if one of them has lost its mount.
@@ -60,17 +67,21 @@ impl SeenDirectories {
             {
                 self.check(&target)?;
             }
-            let before = self.0.get(directory).copied();
+            let before = self.present.get(directory).copied();
             let was_mount_point = before.is_some_and(|before| Some(before.mount) != parent_mount);
             let now = match directory.metadata() {
                 Ok(found) if found.is_dir() => Identity {
                     mount: Mount::id_of(directory).unwrap_or(Mount { number: found.dev(), is_ordered: false }),
                     inode: found.ino(),
+                    born: found.created().ok(),
                 },
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     // An automounter removes the mount point too.
                     if was_mount_point {
                         return Err(unmounted(directory));
+                    }
+                    if let Some(before) = before {
+                        self.vanished.entry(directory.to_owned()).or_insert(before);
                     }
                     self.forget(directory);
                     return Ok(());
@@ -87,11 +98,12 @@ impl SeenDirectories {
                 // A disk that is mounted again may get another number, but keeps its directories.
                 let below = self.below(directory);
                 let mut leaves = below.iter().filter(|it| self.below(it).is_empty());
-                if !below.is_empty() && !leaves.any(|leaf| leaf.is_dir()) {
+                let has_returned = self.vanished.get(directory) == Some(&now);
+                if !has_returned && !below.is_empty() && !leaves.any(|leaf| leaf.is_dir()) {
                     return Err(unmounted(directory));
                 }
                 self.forget(directory);
-                self.0.insert(directory.to_owned(), now);
+                self.present.insert(directory.to_owned(), now);
             }
             parent_mount = Some(now.mount);
         }
@@ -99,16 +111,16 @@ impl SeenDirectories {
     }
 
     fn below(&self, directory: &Path) -> Vec<PathBuf> {
-        let later = self.0.range(directory.to_owned()..).map(|(path, _)| path);
+        let later = self.present.range(directory.to_owned()..).map(|(path, _)| path);
         later.take_while(|path| path.starts_with(directory)).filter(|path| *path != directory).cloned().collect()
     }
 
     /// What was below a deleted or remounted directory says nothing about what is there next.
     fn forget(&mut self, directory: &Path) {
         for path in self.below(directory) {
-            self.0.remove(&path);
+            self.present.remove(&path);
         }
-        self.0.remove(directory);
+        self.present.remove(directory);
     }
 }
 
@@ -153,7 +165,7 @@ mod tests {
             let root = tempfile::tempdir().unwrap();
             let (mut seen, chunks) = seen_bucket(root.path());
             let mount = root.path().join("mount");
-            seen.0.get_mut(&mount).unwrap().mount.number += u64::from(was_mount_point);
+            seen.present.get_mut(&mount).unwrap().mount.number += u64::from(was_mount_point);
             fs::rename(&mount, root.path().join("disk")).unwrap();
             assert_eq!(seen.check(&chunks).is_err(), was_mount_point);
             // An older copy lies beneath the mount.

@@ -2,6 +2,7 @@
 // KILL_AT=N kills it after its Nth change of a directory entry. While the file FULL_FLAG exists, files below a
 // `-capture` directory cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced. While the file
 // THREAD_FLAG exists, no thread starts. KILL_AT_OBJECT=N kills it before its Nth write to a `file://` bucket.
+// While the file HANG_FLAG exists, writes to such a bucket hang.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -50,6 +51,7 @@ int fdatasync(int file) {
     static _Atomic int objects;
     const char *at = getenv("KILL_AT_OBJECT");
     if (at && has_name(file, "/replica/") && ++objects == atoi(at)) kill(getpid(), SIGKILL);
+    while (is_affected("HANG_FLAG", file, "/replica/")) usleep(50000);
     if (is_affected("SYNC_FLAG", file, ".db-wal")) {
         errno = EIO;
         return -1;

@@ -1,6 +1,7 @@
 //! Tests `db exec --capture` on databases that stock SQLite writes.
 
 mod advice;
+mod bucket_disks;
 mod buckets;
 #[cfg(target_os = "linux")]
 mod closing;

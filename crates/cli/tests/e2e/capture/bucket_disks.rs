@@ -1,0 +1,50 @@
+//! Trouble with the disk of a `file://` bucket.
+
+use super::gate::{line, respond};
+use super::place::{Kind, Place};
+use super::site::{CREATE, Running, compile_faults, insert};
+use crate::content::stock_write;
+use crate::fixture::{signal, wait_for};
+use rustix::process::Signal;
+use std::fs;
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn hung_disk_is_an_outage_and_a_stop_ends() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL app.db", "app.db", CREATE).ok();
+    let (library, flag) = (compile_faults(place.path("faults.so")), place.path("hung"));
+    let mut command = place.command("protect URL app.db --timeout-s 1");
+    let mut running = Running::ready(command.env("LD_PRELOAD", &library).env("HANG_FLAG", &flag));
+    fs::write(&flag, "").unwrap();
+    stock_write(&place.path("app.db"), &insert(2));
+    running.wait_for("replication is blocked");
+    signal(&running.process, Signal::TERM);
+    running.ends(5, "has unsent commits");
+    place.run("protect URL app.db -- true").ok();
+    assert_eq!(place.restored("URL"), "1,2");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn chunk_counts_only_beside_its_root() {
+    let mut place = Place::new(Kind::Folder);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let mut gated = place.gated("URL data/");
+    let mut upload = vec![0; 200_000];
+    blake3::Hasher::new().finalize_xof().fill(&mut upload);
+    fs::write(place.path("upload"), &upload).unwrap();
+    // The audit that follows a start must not be the one that finds the chunk missing.
+    std::thread::sleep(std::time::Duration::from_secs(4));
+    place.set_down(true);
+    fs::rename(place.path("upload"), place.path("data/upload")).unwrap();
+    gated.capture.wait_for("root is missing");
+    wait_for("the bucket to return", || {
+        drop(fs::remove_dir_all(place.path("replica")));
+        fs::rename(place.path("unmounted"), place.path("replica")).ok()
+    });
+    assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    drop(gated);
+    place.run("db restore URL new/").ok();
+    assert!(fs::read(place.path("new/upload")).unwrap() == upload);
+}

@@ -120,6 +120,7 @@ pub mod stream;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod token;
 mod transport;
+mod trickle;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]
 pub mod url;
 #[cfg_attr(not(feature = "full-docs"), doc(hidden))]

@@ -33,7 +33,7 @@ pub(super) fn warn_of_failure(url: &str, error: &anyhow::Error) {
 
 /// Repeats a listing whose failure may pass.
 pub(super) fn with_retries<T>(list: impl FnMut() -> Result<T>) -> Result<T> {
-    Deadline::after(Deadline::LISTING).repeat(list, |error| exit::is(error, Status::Later), drop)
+    Deadline::for_listing(Deadline::LISTING).repeat(list, |error| exit::is(error, Status::Later), drop)
 }
 
 pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {

@@ -31,6 +31,8 @@ use tokio::time::{Instant, Sleep, sleep};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request or a response may make no progress.
 const STALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Fewer bytes are no progress. A proxy can keep a dead response open with a space now and then.
+const PROGRESS_BYTES: usize = 256;
 /// The rest of an error's body is not read.
 const ERROR_BYTES_MAX: usize = 64 << 10;
 
@@ -256,7 +258,7 @@ impl Transport {
         in_flight.observed.record_date(&response);
         let timeout = in_flight.silence_max(self.stall_timeout);
         let deadline = Box::pin(sleep(timeout));
-        let watched = |body| HttpResponseBody::new(Download { body, in_flight, timeout, deadline });
+        let watched = |body| HttpResponseBody::new(Download { body, in_flight, timeout, deadline, bytes: 0 });
         let response = hyper::Response::from(response).map(watched);
         if !is_success {
             return read_refusal(response).await;
@@ -286,6 +288,8 @@ struct Download {
     in_flight: InFlight,
     timeout: Duration,
     deadline: Pin<Box<Sleep>>,
+    /// Received since the deadline was set.
+    bytes: usize,
 }
 
 impl Body for Download {
@@ -298,7 +302,13 @@ impl Body for Download {
     ) -> Poll<Option<Result<Frame<Bytes>, HttpError>>> {
         let timeout = self.timeout;
         if let Poll::Ready(frame) = Pin::new(&mut self.body).poll_frame(context) {
-            self.deadline.as_mut().reset(Instant::now() + timeout);
+            if let Some(Ok(frame)) = &frame {
+                self.bytes += frame.data_ref().map_or(0, Bytes::len);
+            }
+            if self.bytes >= PROGRESS_BYTES {
+                self.bytes = 0;
+                self.deadline.as_mut().reset(Instant::now() + timeout);
+            }
             return Poll::Ready(frame.map(|frame| frame.map_err(|error| self.in_flight.failed(error))));
         }
         ready!(self.deadline.as_mut().poll(context));
@@ -311,17 +321,18 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    /// Downloads 40 bytes, of which the server sends `count`, one every 50 ms. The timeout is half of that time.
-    async fn download(query: &str, count: usize) -> Result<Bytes, HttpError> {
+    /// Downloads 40 pieces, of which the server sends `count`, one every 50 ms. The timeout is half of that time.
+    async fn download(query: &str, count: usize, piece_bytes: usize) -> Result<Bytes, HttpError> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/?{query}", listener.local_addr().unwrap());
         tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.read_u8().await.unwrap();
-            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 40\r\n\r\n").await.unwrap();
+            let head = format!("HTTP/1.1 200 OK\r\ncontent-length: {}\r\n\r\n", 40 * piece_bytes);
+            stream.write_all(head.as_bytes()).await.unwrap();
             for _ in 0..count {
                 sleep(Duration::from_millis(50)).await;
-                stream.write_u8(1).await.unwrap();
+                stream.write_all(&vec![1; piece_bytes]).await.unwrap();
             }
             std::future::pending::<()>().await;
         });
@@ -335,16 +346,19 @@ mod tests {
     #[tokio::test]
     async fn other_body_is_no_empty_listing() {
         drop(rustls::crypto::ring::default_provider().install_default());
-        let (s3, azure) =
-            tokio::join!(download("list-type=2&prefix=a", 40), download("restype=container&comp=list", 40));
+        let (s3, azure) = tokio::join!(
+            download("list-type=2&prefix=a", 40, PROGRESS_BYTES),
+            download("restype=container&comp=list", 40, PROGRESS_BYTES)
+        );
         assert_eq!([s3, azure].map(|listing| listing.unwrap_err().kind()), [HttpErrorKind::Unknown; 2]);
     }
 
     #[tokio::test]
     async fn only_a_stalled_download_times_out() {
         drop(rustls::crypto::ring::default_provider().install_default());
-        let (slow, stalled) = tokio::join!(download("", 40), download("", 2));
-        assert_eq!(slow.unwrap().len(), 40);
-        assert_eq!(stalled.unwrap_err().kind(), HttpErrorKind::Timeout);
+        let (slow, stalled, trickling) =
+            tokio::join!(download("", 40, PROGRESS_BYTES), download("", 2, PROGRESS_BYTES), download("", 40, 1));
+        assert_eq!(slow.unwrap().len(), 40 * PROGRESS_BYTES);
+        assert_eq!([stalled, trickling].map(|body| body.unwrap_err().kind()), [HttpErrorKind::Timeout; 2]);
     }
 }

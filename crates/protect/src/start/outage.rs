@@ -14,7 +14,7 @@ pub(super) fn outlast<T>(url: &str, timeout: Duration, list: impl Fn() -> Result
         ("server", timeout.min(Deadline::LISTING))
     };
     let announced = Once::new();
-    Deadline::after(timeout).repeat(list, Error::is_outage, |error| {
+    Deadline::for_listing(timeout).repeat(list, Error::is_outage, |error| {
         announced.call_once(|| log!("waiting up to {} s for the {holder}: {error}", timeout.as_secs()));
     })
 }

@@ -72,16 +72,23 @@ pub struct Deadline {
     progressed_at: Cell<Instant>,
     /// The least that any attempt still had to do.
     bytes_left: Cell<u64>,
+    attempts_min: u32,
 }
 
 impl Deadline {
-    /// How long a listing is repeated, because its requests have no retries of their own. It outlasts one hung request.
+    /// How long a listing is repeated, because its requests have no retries of their own.
     pub const LISTING: Duration = Duration::from_secs(12);
 
     /// The time counts from now.
     #[must_use]
     pub fn after(timeout: Duration) -> Self {
-        Self { timeout, progressed_at: Instant::now().into(), bytes_left: u64::MAX.into() }
+        Self { timeout, progressed_at: Instant::now().into(), bytes_left: u64::MAX.into(), attempts_min: 1 }
+    }
+
+    /// For a listing, which gets a second attempt even if one hung request has taken all the time.
+    #[must_use]
+    pub fn for_listing(timeout: Duration) -> Self {
+        Self { attempts_min: if timeout.is_zero() { 1 } else { 2 }, ..Self::after(timeout) }
     }
 
     /// For a start, which waits out an outage of a bucket. A server's outage is reported after the first request.
@@ -111,9 +118,11 @@ impl Deadline {
         may_pass: impl Fn(&E) -> bool,
         mut report: impl FnMut(E),
     ) -> Result<T, E> {
+        let mut attempts = 0;
         loop {
+            attempts += 1;
             match operation() {
-                Err(error) if may_pass(&error) && !self.has_passed() => report(error),
+                Err(error) if may_pass(&error) && (attempts < self.attempts_min || !self.has_passed()) => report(error),
                 result => return result,
             }
             std::thread::sleep(OPERATION_PAUSE);
@@ -158,6 +167,15 @@ mod tests {
             }
             assert_eq!(retries.attempts, attempts, "{cause:?} {timeout_s:?}");
         }
+    }
+
+    #[test]
+    fn listing_is_repeated_once_after_its_deadline() {
+        let deadline = Deadline::for_listing(Deadline::LISTING);
+        deadline.progressed_at.set(Instant::now() - Deadline::LISTING);
+        let mut repeats = 0;
+        assert_eq!(deadline.repeat(|| Err::<(), _>("hung"), |_| true, |_| repeats += 1), Err("hung"));
+        assert_eq!(repeats, 1);
     }
 
     #[test]

@@ -77,6 +77,10 @@ impl Handle {
 
     fn append_keyed(&self, append: &Append<'_>, key: &Key, end: Option<Offset>) -> Answer<Written> {
         let Key { epoch, seq, .. } = *key;
+        // Only a batch that is not sent can be rejected for certain, which lets its owner make a smaller one.
+        if let Some(bytes_max) = self.body_bytes_max().filter(|bytes_max| append.body.len() as u64 > *bytes_max) {
+            return too_large(bytes_max);
+        }
         let result = match end {
             _ if seq == 0 => self.write(append.incarnation, async |log| log.claim(epoch, append.body).await),
             Some(end) => self.write(append.incarnation, async |log| log.append(epoch, end.0, append.body).await),
@@ -84,6 +88,14 @@ impl Handle {
         };
         receipt(key, append.body, result)
     }
+}
+
+fn too_large(bytes_max: u64) -> Answer<Written> {
+    let mut response = Failure::new(Cause::TooLarge, "a proxy limits the size of requests").into_answer();
+    if let Outcome::Refused(rejection) = &mut response.outcome {
+        rejection.request_bytes_max = Some(bytes_max);
+    }
+    response
 }
 
 fn receipt(key: &Key, body: &[u8], result: Result<Appended>) -> Answer<Written> {
@@ -182,6 +194,14 @@ impl Backend for Handle {
 
     fn recent_state(&self) -> Option<State> {
         self.stream.as_ref().ok()?.recent_head().map(|(root, end)| state(root, end))
+    }
+
+    fn body_bytes_max(&self) -> Option<u64> {
+        self.stream.as_ref().ok()?.connection.body_bytes_max()
+    }
+
+    fn upload_progress(&self) -> u64 {
+        self.stream.as_ref().map_or(0, |stream| stream.connection.store.upload_progress())
     }
 
     fn can_stage(&self) -> bool {

@@ -23,6 +23,8 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// With the 2 s of its first attempt, a request that hangs delays a start by [`PROGRESS_TIMEOUT`].
+const CONTACT_TIMEOUT: Duration = Duration::from_secs(8);
 /// At exit: the timeout of a request, and the streams whose ends are recorded at a time.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 const FINISH_THREADS: usize = 16;
@@ -171,7 +173,7 @@ impl Buckets {
     /// # Errors
     /// One of them is wrong, or the stream cannot be read.
     pub fn check_key(&self, url: &str) -> Result<()> {
-        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.has_root().await).map(drop)
+        self.stream(url)?.run(CONTACT_TIMEOUT, None, async |log| log.has_root().await).map(drop)
     }
 
     /// The streams at and below a URL.

@@ -13,6 +13,8 @@ use std::time::Duration;
 
 /// Failed probes whose objects are deleted later. In a longer outage, the further ones have stored nothing.
 const FAILED_PROBES_MAX: usize = 4;
+/// With its frame, such an object fits into nginx's default limit of 1 MiB.
+const LIMITED_BODY_BYTES: u64 = 1_000 << 10;
 
 pub(crate) type Entropy = Box<dyn Fn() -> u64 + Send + Sync>;
 
@@ -42,6 +44,11 @@ impl Connection {
             failed_probes: Mutex::default(),
             removal: Mutex::default(),
         }
+    }
+
+    /// The largest object to write, if a proxy has a limit. Its refusal does not say which.
+    pub fn body_bytes_max(&self) -> Option<u64> {
+        self.store.has_body_limit().then_some(LIMITED_BODY_BYTES)
     }
 
     pub fn form(&self) -> VersionForm {

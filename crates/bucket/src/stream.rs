@@ -139,7 +139,8 @@ impl Stream {
             return;
         }
         let packed_before = self.packed();
-        let result = self.run(timeout, self.incarnation(), async |log| log.pack(epoch, PACK_LIMITS).await);
+        let limits = PackLimits { bytes: self.connection.body_bytes_max().unwrap_or(PACK_LIMITS.bytes), ..PACK_LIMITS };
+        let result = self.run(timeout, self.incarnation(), async |log| log.pack(epoch, limits).await);
         if let Err(Error::Request(Fault::Denied(why))) = &result {
             self.warn(format!("{}: cannot pack or delete its small objects: {why}", self.url));
         }

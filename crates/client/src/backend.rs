@@ -79,6 +79,14 @@ pub trait Backend: Debug + Send + Sync {
     fn create(&self, create: &Create<'_>) -> Answer<Written>;
     /// `end` is where the stream ends. Only a claim and an append without a key can do without it.
     fn append(&self, append: &Append<'_>, end: Option<Offset>) -> Answer<Written>;
+    /// The largest append or chunk to send, once a proxy has rejected one as too large.
+    fn body_bytes_max(&self) -> Option<u64> {
+        None
+    }
+    /// Rises while the bytes of a large upload to this bucket are being sent.
+    fn upload_progress(&self) -> u64 {
+        0
+    }
     /// Whether [`Self::stage`] is worth a call.
     fn can_stage(&self) -> bool {
         false

@@ -97,7 +97,7 @@ impl Cause {
 
 /// `Answer` is released and cannot gain a field, so its `code` carries a bucket's cause. The status is only for programs
 /// that read that released field.
-const BUCKET_CAUSES: [(Cause, &str, u16); 10] = [
+const BUCKET_CAUSES: [(Cause, &str, u16); 11] = [
     (Cause::Invalid, "BUCKET_INVALID", 400),
     (Cause::Unavailable, "BUCKET_UNAVAILABLE", 503),
     (Cause::Damaged, "BUCKET_DAMAGED", 503),
@@ -108,6 +108,7 @@ const BUCKET_CAUSES: [(Cause, &str, u16); 10] = [
     (Cause::Replaced, "BUCKET_REPLACED", 412),
     (Cause::BeyondEnd, "BUCKET_BEYOND_END", 416),
     (Cause::Conflict, "BUCKET_CONFLICT", 409),
+    (Cause::TooLarge, "BUCKET_TOO_LARGE", 413),
 ];
 
 #[cfg(test)]

@@ -90,6 +90,14 @@ pub trait Store: Send + Sync {
     fn time(&self) -> Option<Millis>;
     /// The provider's name, for messages.
     fn provider(&self) -> String;
+    /// Whether it, or a proxy before it, has rejected an object as too large.
+    fn has_body_limit(&self) -> bool {
+        false
+    }
+    /// Rises while the bytes of a large object are being sent.
+    fn upload_progress(&self) -> u64 {
+        0
+    }
     /// Whether its requests cross a network, so that it pays to make some on other threads.
     fn is_remote(&self) -> bool {
         false

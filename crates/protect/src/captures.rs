@@ -20,6 +20,8 @@ use std::time::{Duration, Instant};
 const FIRST_REPORT: Duration = Duration::from_secs(2);
 /// While files are pending, a new machine waits for this one to notice its start.
 const HANDOVER_POLL: Duration = Duration::from_secs(2);
+/// Longer than the repetition of one lost request.
+const SLOW_CHECK: Duration = Duration::from_secs(3);
 
 /// The driver's state after its last step.
 #[derive(Clone, Default)]
@@ -39,6 +41,8 @@ pub(crate) struct Captures {
     pub ownerships: Vec<Arc<Ownership>>,
     pub files: Option<Running>,
     roster: Option<Mutex<Roster>>,
+    /// When the idle check of `stream` began, while it runs.
+    asked_at: Mutex<Option<Instant>>,
     started: Instant,
 }
 
@@ -51,6 +55,7 @@ impl Captures {
             registry: launcher.registry.clone(),
             driver: Mutex::new(Driver::new(ready.tree, launcher)),
             view: Mutex::default(),
+            asked_at: Mutex::default(),
             roster: ready.roster.map(Mutex::new),
             stream: ready.stream.map(|stream| ready.ownerships[0].starts.get_or_init(|| Arc::new(stream)).clone()),
             ownerships: ready.ownerships,
@@ -125,6 +130,7 @@ impl Captures {
         while !self.view().has_ended {
             _ = alarms.recv_timeout(interval);
             self.step(Input::Tick);
+            self.show_silence();
             self.driver.locked().host.leftovers.remove_due();
             let awake = Vec::from_iter(self.driver.locked().machine.awake().cloned());
             // One step for each, so that responses pass in between.
@@ -138,12 +144,23 @@ impl Captures {
         }
     }
 
+    /// Each of many idle databases checks its stream only rarely, so one of them shows that the directory's check hangs.
+    fn show_silence(&self) {
+        let Some(asked_at) = self.asked_at.locked().filter(|at| at.elapsed() >= SLOW_CHECK) else { return };
+        if let Some(database) = self.list().iter().find(|database| database.name.is_in_directory()) {
+            database.capture.note_silence(asked_at);
+            self.step(Input::Unsettled(database.name.file.clone()));
+        }
+    }
+
     /// Records the end of first uploads. In a directory it also reports the databases, and notices another machine's
     /// start while no response asks for that.
     fn follow_streams(&self) {
         self.record_renames_for(FIRST_REPORT);
         while self.report() {
+            *self.asked_at.locked() = Some(Instant::now());
             let has_responded = self.check_last_start(Duration::ZERO) && self.stream.is_some();
+            *self.asked_at.locked() = None;
             if has_responded {
                 for database in self.list() {
                     database.capture.retry_if_idle();

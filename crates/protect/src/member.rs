@@ -206,6 +206,7 @@ impl Launcher {
         setup.claim_guard = Some(guard.clone());
         setup.file_guard = self.registry.files.get().cloned();
         setup.has_responded = name.ownership.has_responded();
+        setup.has_hung = name.ownership.has_hung.load(Ordering::SeqCst);
         if name.is_in_directory() {
             setup.root = self.directory.as_ref().map(|directory| directory.root.clone());
         }

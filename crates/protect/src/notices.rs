@@ -11,6 +11,20 @@ use std::time::Duration;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
 /// A stop that sends nothing for this long is explained.
 const STALLED_STOP: Duration = Duration::from_secs(2);
+const SLOW_START: Duration = Duration::from_millis(2_500);
+
+/// Says what a slow start waits for, unless the result is dropped first.
+pub(crate) fn explain_slow_start(config: &Config) -> Sender<()> {
+    let (starting, started) = channel();
+    let (path, url) = (config.path.clone(), config.url.clone());
+    let explain = move || {
+        if started.recv_timeout(SLOW_START) == Err(RecvTimeoutError::Timeout) {
+            log!("the start is waiting until {} has been compared with {url}", path.display());
+        }
+    };
+    drop(std::thread::Builder::new().name("start".into()).spawn(explain));
+    starting
+}
 
 /// Prints the window, and from then on the progress of the first uploads.
 pub(crate) fn announce_start(config: &Config, captures: &Arc<Captures>) {

@@ -24,8 +24,12 @@ tokio::task_local! {
 }
 
 /// Runs a call of the library, and gives its failure a type.
-pub(super) async fn run<T>(mode: Mode, call: impl Future<Output = object_store::Result<T>>) -> Result<T, Failure> {
-    let typed = |error| Failure::new(&error, CURRENT.with(|attempt| attempt.seen.take()).as_ref());
+pub(super) async fn run<T>(
+    mode: Mode,
+    endpoint_variable: &str,
+    call: impl Future<Output = object_store::Result<T>>,
+) -> Result<T, Failure> {
+    let typed = |error| Failure::new(&error, CURRENT.with(|attempt| attempt.seen.take()).as_ref(), endpoint_variable);
     CURRENT.scope(Attempt { mode, seen: Cell::new(None) }, async { call.await.map_err(typed) }).await
 }
 

@@ -1,13 +1,16 @@
 //! Azure Blob Storage, configured by `AZURE_` variables or a managed identity.
 
+use super::checksum::WithChecksums;
 use super::environment::{Environment, check_line, is_name, url};
-use super::provider::{Provider, Setup, Versions};
+use super::provider::{Client, Provider, Setup, Versions};
+use super::renewal::renewing;
 use crate::profile::connection_field;
 use anyhow::{Context as _, Result, ensure};
 use object_store::ClientConfigKey;
 use object_store::azure::{AzureConfigKey as Key, MicrosoftAzureBuilder};
 use std::sync::Arc;
 
+const UNUSABLE: &str = "cannot configure the client of Azure Blob Storage";
 const FAMILY: &str = "AZURE_";
 const CONNECTION_STRING: &str = "AZURE_STORAGE_CONNECTION_STRING";
 /// The variables of Azure's own tools that the library knows by other names.
@@ -29,16 +32,31 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
     ensure!(is_name(bucket), "the name of a container has only letters, digits and hyphens");
     environment.isolate(|name| name.starts_with(FAMILY));
     let settings = settings(&environment);
-    let has_account = settings.iter().any(|(key, ..)| matches!(key, Key::AccountName | Key::UseEmulator));
-    ensure!(has_account, "set AZURE_STORAGE_ACCOUNT to the name of the storage account");
+    let has = |wanted| settings.iter().any(|(key, ..)| *key == wanted);
+    let has_account = has(Key::AccountName) || has(Key::UseEmulator);
+    // Only a signature with the account key, and the default endpoint, need the account's name.
+    let needs_account = !has(Key::SasKey) || !has(Key::Endpoint) || has(Key::AccessKey);
+    ensure!(has_account || !needs_account, "set AZURE_STORAGE_ACCOUNT to the name of the storage account");
     let mut builder = MicrosoftAzureBuilder::new();
+    if !has_account {
+        builder = builder.with_account("unnamed");
+    }
     for (key, name, value) in settings {
         check(&environment, key, &value).with_context(|| name.to_owned())?;
-        builder = builder.with_config(key, value);
+        builder = builder.with_config(key, if key == Key::Endpoint { value.trim_end_matches('/') } else { &value });
     }
-    let builder = builder.with_container_name(bucket).with_retry(retry).with_http_connector(connector);
-    let client = Arc::new(builder.build().context("cannot configure the client of Azure Blob Storage")?);
-    Ok(Provider { name: "Azure Blob Storage".to_owned(), client, uploads: None, versions: Versions::ETag })
+    let builder = builder.with_container_name(bucket).with_retry(retry);
+    let source = builder.clone().with_http_connector(connector.clone());
+    let credentials =
+        renewing(&connector.observed, move || Ok(source.clone().build()?.credentials().clone())).context(UNUSABLE)?;
+    let builder = builder.with_http_connector(WithChecksums { inner: connector, azure: Some(credentials.clone()) });
+    let client = Client::Fixed(Arc::new(builder.with_credentials(credentials).build().context(UNUSABLE)?));
+    Ok(Provider {
+        name: "Azure Blob Storage".to_owned(),
+        client,
+        endpoint_variable: "AZURE_STORAGE_ENDPOINT",
+        versions: Versions::ETag,
+    })
 }
 
 /// Each with the name of its variable. A later one replaces an earlier one.

@@ -1,20 +1,20 @@
 //! The requests that a database in a bucket needs: whole objects, conditional PUTs and ordered listings.
 
 use super::CloudStore;
-use super::attempt;
 use super::failure::{Failure, FailureKind};
 use super::link::{BYTES_PER_SECOND_MIN, RECHECK_INTERVAL, SILENCE_MIN};
-use super::provider::{Provider, Versions};
+use super::provider::Versions;
 use super::retry::Retries;
-use super::transport::Observed;
 use super::upload;
 use crate::store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{FutureExt as _, TryStreamExt as _};
 use highwater_base::Millis;
 use object_store::path::Path;
-use object_store::{Error, ObjectStoreExt as _, PutMode, PutPayload, UpdateVersion};
+use object_store::{Error, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload, UpdateVersion};
 use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::watch;
 
@@ -24,7 +24,7 @@ const HOLD_MAX: Duration = SILENCE_MIN;
 
 impl Store for CloudStore {
     fn objects(&self, timeout: Duration) -> Box<dyn Objects + '_> {
-        Box::new(Requests { provider: &self.provider, observed: &self.observed, timeout })
+        Box::new(Requests { store: self, timeout })
     }
 
     fn block_on(&self, task: LocalBoxFuture<'_, ()>) {
@@ -39,14 +39,21 @@ impl Store for CloudStore {
         self.provider.name.clone()
     }
 
+    fn has_body_limit(&self) -> bool {
+        self.observed.has_body_limit.load(Relaxed)
+    }
+
+    fn upload_progress(&self) -> u64 {
+        self.observed.progress.load(Relaxed)
+    }
+
     fn is_remote(&self) -> bool {
         true
     }
 }
 
 struct Requests<'a> {
-    provider: &'a Provider,
-    observed: &'a Observed,
+    store: &'a CloudStore,
     /// How long a response may take to begin.
     timeout: Duration,
 }
@@ -70,6 +77,10 @@ fn timed_out(limit: Duration) -> Error {
 }
 
 impl Requests<'_> {
+    async fn client(&self, path: &Path, payload: Option<&PutPayload>) -> Result<Arc<dyn ObjectStore>, Error> {
+        within(self.timeout, self.store.provider.client(path, payload)).await
+    }
+
     /// Like [`within`], with more time if parallel uploads share a slow link.
     async fn within_share<T>(
         &self,
@@ -82,7 +93,7 @@ impl Requests<'_> {
             if let Ok(result) = tokio::time::timeout(RECHECK_INTERVAL, &mut upload).await {
                 return result;
             }
-            limit = limit.max(self.observed.silence_max());
+            limit = limit.max(self.store.observed.silence_max());
         }
         Err(timed_out(limit))
     }
@@ -91,7 +102,7 @@ impl Requests<'_> {
         let started = Instant::now();
         let mut retries = Retries::FIRST;
         loop {
-            let failure = match attempt::run(retries.mode, call()).await {
+            let failure = match self.store.attempt(retries.mode, &call).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
@@ -101,8 +112,8 @@ impl Requests<'_> {
     }
 
     async fn download(&self, path: &Path) -> Result<Object, Error> {
-        let response = within(self.timeout, self.provider.client.get(path)).await?;
-        let version = match self.provider.versions {
+        let response = within(self.timeout, self.client(path, None).await?.get(path)).await?;
+        let version = match self.store.provider.versions {
             Versions::ETag => response.meta.e_tag.clone(),
             Versions::Generation => response.meta.version.clone(),
         };
@@ -115,7 +126,7 @@ impl Requests<'_> {
         let is_conditional = condition != Condition::None;
         let mode = self.put_mode(condition);
         let upload = async || {
-            let client = self.provider.uploader(&payload)?;
+            let client = self.client(&path, Some(&payload)).await?;
             self.within_share(limit, client.put_opts(&path, payload.clone(), mode.clone().into())).await
         };
         let Err(failure) = self.with_retries(upload).await else { return Ok(true) };
@@ -127,7 +138,7 @@ impl Requests<'_> {
     }
 
     fn put_mode(&self, condition: Condition) -> PutMode {
-        match (condition, self.provider.versions) {
+        match (condition, self.store.provider.versions) {
             (Condition::None, _) => PutMode::Overwrite,
             (Condition::Absent, _) => PutMode::Create,
             (Condition::Version(tag), Versions::ETag) => {
@@ -140,9 +151,10 @@ impl Requests<'_> {
     }
 
     async fn list_pages(&self, folder: &Path, after: Option<&Path>, limit: usize) -> Result<Vec<Listed>, Error> {
+        let client = self.client(folder, None).await?;
         let mut objects = match after {
-            Some(after) => self.provider.client.list_with_offset(Some(folder), after),
-            None => self.provider.client.list(Some(folder)),
+            Some(after) => client.list_with_offset(Some(folder), after),
+            None => client.list(Some(folder)),
         };
         let mut listed = Vec::new();
         while listed.len() < limit {
@@ -218,7 +230,9 @@ impl Objects for Requests<'_> {
     fn folders<'a>(&'a self, folder: &'a str) -> Pending<'a, Vec<String>> {
         async move {
             let folder = path(folder)?;
-            let list = async || within(self.timeout, self.provider.client.list_with_delimiter(Some(&folder))).await;
+            let list = async || {
+                within(self.timeout, self.client(&folder, None).await?.list_with_delimiter(Some(&folder))).await
+            };
             let folders = self.with_retries(list).await.map_err(fault)?.common_prefixes;
             Ok(folders.iter().filter_map(|folder| folder.filename().map(str::to_owned)).collect())
         }
@@ -228,7 +242,10 @@ impl Objects for Requests<'_> {
     fn delete<'a>(&'a self, name: &'a str) -> Pending<'a, ()> {
         async move {
             let path = path(name)?;
-            match self.with_retries(async || within(self.timeout, self.provider.client.delete(&path)).await).await {
+            match self
+                .with_retries(async || within(self.timeout, self.client(&path, None).await?.delete(&path)).await)
+                .await
+            {
                 Err(failure) if failure.is_not_found() => Ok(()),
                 deleted => deleted.map_err(fault),
             }

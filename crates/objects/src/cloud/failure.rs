@@ -1,5 +1,6 @@
 //! Why a request failed. The library has no types for a provider's error codes, so the transport parses them.
 
+use super::refusal::Refusal;
 use object_store::Error;
 use quick_xml::{Reader, escape::unescape, events::Event};
 
@@ -50,16 +51,16 @@ pub struct Failure {
 /// What the transport saw of a request that did not succeed.
 #[derive(Debug)]
 pub(super) enum Seen {
-    Refusal { status: u16, code: String },
+    Refusal(Refusal),
     Silence,
 }
 
 impl Failure {
-    pub(super) fn new(error: &Error, seen: Option<&Seen>) -> Self {
-        let (status, code) = match seen {
-            Some(Seen::Refusal { status, code }) => (*status, code.as_str()),
+    pub(super) fn new(error: &Error, seen: Option<&Seen>, endpoint_variable: &str) -> Self {
+        let (status, code, advice) = match seen {
+            Some(Seen::Refusal(refusal)) => (refusal.status, refusal.code.as_str(), refusal.advice(endpoint_variable)),
             Some(Seen::Silence) => return Self { kind: FailureKind::Overdue, message: error.to_string() },
-            None => (0, ""),
+            None => (0, "", None),
         };
         if let Some((_, cause)) = PERMANENT.iter().find(|(known, _)| *known == code) {
             return Self { kind: FailureKind::Denied, message: format!("{cause} ({code})") };
@@ -79,7 +80,7 @@ impl Failure {
             (_, 429, _) => FailureKind::Throttled,
             _ => FailureKind::Unavailable,
         };
-        Self { kind, message: error.to_string() }
+        Self { kind, message: advice.map_or_else(|| error.to_string(), |advice| format!("{advice}: {error}")) }
     }
 
     /// Whether the response was a 404 for the object.
@@ -93,6 +94,7 @@ impl Failure {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ErrorBody {
     pub code: String,
+    pub region: Option<String>,
     /// What the user can act on. The rest can quote the request's signed headers.
     pub summary: String,
 }
@@ -102,7 +104,7 @@ impl ErrorBody {
         // Azure sends a byte-order mark, which the reader's positions do not count.
         let xml = xml.trim_start_matches('\u{feff}');
         let mut reader = Reader::from_str(xml);
-        let mut code = String::new();
+        let (mut code, mut region) = (String::new(), None);
         let mut parts = Vec::new();
         loop {
             match reader.read_event().ok()? {
@@ -110,12 +112,14 @@ impl ErrorBody {
                     let span = reader.read_to_end(tag.name()).ok()?;
                     let raw = xml.get(span.start as usize..span.end as usize)?;
                     let text = unescape(raw).unwrap_or(raw.into()).trim().replace('\n', " ");
-                    if tag.name().as_ref() == b"Code" {
-                        code.clone_from(&text);
+                    match tag.name().as_ref() {
+                        b"Code" => code.clone_from(&text),
+                        b"Region" => region = Some(text.clone()),
+                        _ => {}
                     }
                     parts.push(text);
                 }
-                Event::Eof => return (!parts.is_empty()).then(|| Self { code, summary: parts.join(": ") }),
+                Event::Eof => return (!parts.is_empty()).then(|| Self { code, region, summary: parts.join(": ") }),
                 _ => {}
             }
         }
@@ -130,7 +134,10 @@ mod tests {
     fn xml_errors_are_summarized_and_other_bodies_are_kept() {
         let xml =
             "\u{feff}<?xml version='1.0'?>\n<Error><Code>Busy</Code><Message>a &amp; b</Message><Id>7</Id></Error>";
-        assert_eq!(ErrorBody::parse(xml), Some(ErrorBody { code: "Busy".into(), summary: "Busy: a & b".into() }));
+        assert_eq!(
+            ErrorBody::parse(xml),
+            Some(ErrorBody { code: "Busy".into(), region: None, summary: "Busy: a & b".into() })
+        );
         let redirect = "<Error><Message>Use this endpoint</Message><Endpoint>eu.example.com</Endpoint></Error>";
         assert_eq!(ErrorBody::parse(redirect).unwrap().summary, "Use this endpoint: eu.example.com");
         for body in ["", "1 < 2", "<h1>Bad Gateway</h1>", "<Error><Code>Bu"] {
@@ -141,7 +148,10 @@ mod tests {
     #[test]
     fn name_of_an_object_does_not_pass_for_a_code() {
         let error = Error::NotFound { path: "NoSuchKey/AccessDenied".into(), source: "404".into() };
-        let kind = |code: &str| Failure::new(&error, Some(&Seen::Refusal { status: 404, code: code.into() })).kind;
+        let kind = |code: &str| {
+            Failure::new(&error, Some(&Seen::Refusal(Refusal { status: 404, code: code.into(), region: None })), "")
+                .kind
+        };
         let expected = [FailureKind::NotFound, FailureKind::NoSuchObject, FailureKind::Denied];
         assert_eq!(["", "NoSuchKey", "NoSuchBucket"].map(kind), expected);
     }

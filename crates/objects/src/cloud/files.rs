@@ -38,7 +38,7 @@ impl CloudStore {
     fn wait<T>(&self, mut request: impl AsyncFnMut() -> Result<T, Error>) -> Result<T, Failure> {
         let mut failing_since = None;
         loop {
-            let error = match self.runtime().block_on(attempt::run(Mode::Plain, request())) {
+            let error = match self.runtime().block_on(self.attempt(Mode::Plain, &mut request)) {
                 Ok(response) => {
                     self.has_responded.store(true, Ordering::Relaxed);
                     return Ok(response);
@@ -63,10 +63,11 @@ impl CloudStore {
     /// Appends a range of an object to `out`. Returns false if the connection broke after some of it.
     async fn read_into(&self, path: &Path, range: std::ops::Range<u64>, out: &mut Vec<u8>) -> Result<bool, Error> {
         let options = GetOptions { range: Some(range.clone().into()), ..GetOptions::default() };
-        let response = match self.provider.client.get_opts(path, options).await {
+        let client = self.provider.client(path, None).await?;
+        let response = match client.get_opts(path, options).await {
             // A range past the end is rejected, and servers word that differently. Compare with the object's size.
             Err(Error::Generic { .. })
-                if attempt::run(Mode::Plain, self.provider.client.head(path))
+                if attempt::run(Mode::Plain, "", client.head(path))
                     .await
                     .is_ok_and(|head| head.size <= range.start) =>
             {
@@ -92,8 +93,8 @@ impl CloudStore {
     pub fn put(&self, name: &str, chunks: Vec<Bytes>) -> Result<(), Failure> {
         let path = self.path(name);
         let payload = PutPayload::from_iter(chunks);
-        let client = self.provider.uploader(&payload).map_err(|error| Failure::new(&error, None))?;
-        self.wait(async || client.put(&path, payload.clone()).await).map(drop)
+        self.wait(async || self.provider.client(&path, Some(&payload)).await?.put(&path, payload.clone()).await)
+            .map(drop)
     }
 
     /// Reads a range, or as much of it as the file has.
@@ -115,7 +116,8 @@ impl CloudStore {
     /// # Errors
     /// A request failed.
     pub fn delete(&self, name: &str) -> Result<(), Failure> {
-        match self.wait(async || self.provider.client.delete(&self.path(name)).await) {
+        let path = self.path(name);
+        match self.wait(async || self.provider.client(&path, None).await?.delete(&path).await) {
             Err(failure) if failure.is_not_found() => Ok(()),
             answer => answer,
         }
@@ -125,7 +127,9 @@ impl CloudStore {
     /// # Errors
     /// A request failed.
     pub fn list(&self, folder: &str) -> Result<Vec<(String, u64)>, Failure> {
-        let listed = self.wait(async || self.provider.client.list_with_delimiter(Some(&self.path(folder))).await)?;
+        let path = self.path(folder);
+        let listed =
+            self.wait(async || self.provider.client(&path, None).await?.list_with_delimiter(Some(&path)).await)?;
         Ok(listed
             .objects
             .iter()

@@ -1,13 +1,16 @@
 //! Google Cloud Storage, configured by `GOOGLE_` variables and the application default credentials.
 
+use super::checksum::WithChecksums;
 use super::environment::{check_line, is_name};
-use super::provider::{Provider, Setup, Versions};
+use super::provider::{Client, Provider, Setup, Versions};
+use super::renewal::renewing;
 use anyhow::{Context as _, Result, ensure};
 use hyper::header::{CACHE_CONTROL, HeaderMap, HeaderValue};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey as Key};
 use object_store::{ClientConfigKey, ClientOptions};
 use std::sync::Arc;
 
+const UNUSABLE: &str = "cannot configure the client of Google Cloud Storage";
 const FAMILY: &str = "GOOGLE_";
 
 pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
@@ -28,7 +31,16 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
         checked.with_context(|| name.to_owned())?;
         builder = builder.with_config(key, if key == Key::BaseUrl { value.trim_end_matches('/') } else { value });
     }
-    let builder = builder.with_bucket_name(bucket).with_retry(retry).with_http_connector(connector);
-    let client = Arc::new(builder.build().context("cannot configure the client of Google Cloud Storage")?);
-    Ok(Provider { name: "Google Cloud Storage".to_owned(), client, uploads: None, versions: Versions::Generation })
+    let builder = builder.with_bucket_name(bucket).with_retry(retry);
+    let source = builder.clone().with_http_connector(connector.clone());
+    let credentials =
+        renewing(&connector.observed, move || Ok(source.clone().build()?.credentials().clone())).context(UNUSABLE)?;
+    let builder = builder.with_http_connector(WithChecksums { inner: connector, azure: None });
+    let client = Client::Fixed(Arc::new(builder.with_credentials(credentials).build().context(UNUSABLE)?));
+    Ok(Provider {
+        name: "Google Cloud Storage".to_owned(),
+        client,
+        endpoint_variable: "GOOGLE_BASE_URL",
+        versions: Versions::Generation,
+    })
 }

@@ -13,7 +13,7 @@ pub(super) const SILENCE_MIN: Duration = Duration::from_secs(2);
 /// How many times slower than expected a response may be.
 const MARGIN: u32 = 3;
 /// A smaller request measures the round trip rather than the rate.
-const LARGE_BYTES: u64 = 32 << 10;
+pub(super) const LARGE_BYTES: u64 = 32 << 10;
 /// A link with a limited rate lets a short burst pass, so a quicker upload counts as this long.
 const BURST: Duration = Duration::from_millis(10);
 

@@ -4,11 +4,13 @@
 //!
 //! - `s3`, `google`, `azure`: each turns the `environment` into a `provider`
 //! - `databases`, `files`: the requests of a database, and those of backups and offloaded files
-//! - `resolver`, `transport`, `upload`: HTTP
-//! - `link`, `retry`: when to give up and to repeat; `attempt`, `failure`: typed failures
+//! - `resolver`, `transport`, `upload`, `checksum`, `expected`: HTTP
+//! - `observed`: what the responses have shown; `renewal`: new credentials after a refusal
+//! - `link`, `retry`: when to give up and to repeat; `attempt`, `refusal`, `failure`: typed failures
 
 mod attempt;
 mod azure;
+mod checksum;
 mod databases;
 mod environment;
 mod expected;
@@ -16,7 +18,10 @@ mod failure;
 mod files;
 mod google;
 mod link;
+mod observed;
 mod provider;
+mod refusal;
+mod renewal;
 mod resolver;
 mod retry;
 mod s3;
@@ -28,15 +33,17 @@ pub use provider::Options;
 
 use crate::location::{Location, Scheme};
 use anyhow::{Context as _, Result, bail};
+use attempt::Mode;
 use environment::Environment;
 use object_store::RetryConfig;
+use observed::Observed;
 use provider::{Provider, Setup};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
-use transport::{Connector, Observed};
+use transport::Connector;
 
 /// Which setting is wrong.
 #[derive(Debug, thiserror::Error)]
@@ -111,6 +118,21 @@ impl CloudStore {
     #[must_use]
     pub fn url(&self) -> &str {
         &self.url
+    }
+
+    /// Runs a call of the library, and once more if a refusal has shown the bucket's region meanwhile.
+    async fn attempt<T>(
+        &self,
+        mode: Mode,
+        mut call: impl AsyncFnMut() -> object_store::Result<T>,
+    ) -> Result<T, Failure> {
+        loop {
+            let region = self.observed.region.get();
+            let result = attempt::run(mode, self.provider.endpoint_variable, call()).await;
+            if result.is_ok() || self.observed.region.get() == region {
+                return result;
+            }
+        }
     }
 
     fn runtime(&self) -> &Runtime {

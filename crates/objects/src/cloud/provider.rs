@@ -30,8 +30,10 @@ pub(super) struct Setup<'a> {
     pub options: Options,
 }
 
-/// Returns a client that gives one payload its checksum.
-pub(super) type Uploads = Box<dyn Fn(&PutPayload) -> object_store::Result<Arc<dyn ObjectStore>> + Send + Sync>;
+pub(super) enum Client {
+    Fixed(Arc<dyn ObjectStore>),
+    S3(Box<super::s3::Clients>),
+}
 
 /// What a conditional replacement compares.
 #[derive(Clone, Copy)]
@@ -43,14 +45,22 @@ pub(super) enum Versions {
 pub(super) struct Provider {
     /// For messages.
     pub name: String,
-    pub client: Arc<dyn ObjectStore>,
-    /// `None` if `client` does the uploads too.
-    pub uploads: Option<Uploads>,
+    pub client: Client,
+    /// For advice.
+    pub endpoint_variable: &'static str,
     pub versions: Versions,
 }
 
 impl Provider {
-    pub fn uploader(&self, payload: &PutPayload) -> object_store::Result<Arc<dyn ObjectStore>> {
-        self.uploads.as_ref().map_or_else(|| Ok(self.client.clone()), |client_for| client_for(payload))
+    /// The client for one request. That of an upload needs its `payload`.
+    pub async fn client(
+        &self,
+        path: &object_store::path::Path,
+        payload: Option<&PutPayload>,
+    ) -> object_store::Result<Arc<dyn ObjectStore>> {
+        Ok(match &self.client {
+            Client::Fixed(client) => client.clone(),
+            Client::S3(clients) => Arc::new(clients.get(path, payload).await?),
+        })
     }
 }

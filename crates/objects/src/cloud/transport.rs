@@ -4,7 +4,9 @@ use super::attempt::{self, Mode};
 use super::environment::is_true;
 use super::expected::Expected;
 use super::failure::{ErrorBody, Seen};
-use super::link::{BUFFERED_BYTES_MAX, BYTES_PER_SECOND_MIN, Link, RECHECK_INTERVAL};
+use super::link::{BUFFERED_BYTES_MAX, BYTES_PER_SECOND_MIN, LARGE_BYTES, RECHECK_INTERVAL};
+use super::observed::Observed;
+use super::refusal::Refusal;
 use super::upload::Upload;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
@@ -20,11 +22,10 @@ use reqwest::{Certificate, NoProxy, Proxy};
 use rustls::pki_types::CertificateDer;
 use std::collections::VecDeque;
 use std::pin::{Pin, pin};
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -40,39 +41,6 @@ const ERROR_BYTES_MAX: usize = 64 << 10;
 pub(super) struct Connector {
     roots: Vec<Certificate>,
     pub observed: Arc<Observed>,
-}
-
-/// What the requests to one bucket have shown.
-#[derive(Debug, Default)]
-pub(super) struct Observed {
-    /// The `Date` of the last successful response, and when that arrived.
-    date: Mutex<Option<(SystemTime, Instant)>>,
-    link: Mutex<Link>,
-    /// Rises when a connection fails. The idle ones are then dropped too: a router that forgot one has forgotten all.
-    generation: AtomicU64,
-}
-
-impl Observed {
-    /// The provider's clock.
-    pub fn time(&self) -> Option<SystemTime> {
-        let (date, arrived) = (*self.date.locked())?;
-        date.checked_add(arrived.elapsed())
-    }
-
-    /// See [`Link::silence_max`].
-    pub fn silence_max(&self) -> Duration {
-        self.link.locked().silence_max()
-    }
-
-    fn record_date(&self, response: &reqwest::Response) {
-        if !response.status().is_success() {
-            return;
-        }
-        let text = response.headers().get("date");
-        if let Some(date) = text.and_then(|text| httpdate::parse_http_date(text.to_str().ok()?).ok()) {
-            *self.date.locked() = Some((date, Instant::now()));
-        }
-    }
 }
 
 /// A request from its start to the end of its response.
@@ -190,7 +158,7 @@ struct Transport {
 }
 
 /// Reports the code of an error, and leaves the library a summary of its body to quote.
-async fn read_refusal(response: HttpResponse) -> Result<HttpResponse, HttpError> {
+async fn read_refusal(response: HttpResponse, observed: &Observed) -> Result<HttpResponse, HttpError> {
     let (head, mut body) = response.into_parts();
     let mut bytes = Vec::new();
     while bytes.len() < ERROR_BYTES_MAX
@@ -199,9 +167,12 @@ async fn read_refusal(response: HttpResponse) -> Result<HttpResponse, HttpError>
         bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
     }
     let text = String::from_utf8_lossy(&bytes).into_owned();
-    let ErrorBody { code, summary } =
-        ErrorBody::parse(&text).unwrap_or(ErrorBody { code: String::new(), summary: text });
-    attempt::report(Some(Seen::Refusal { status: head.status.as_u16(), code }));
+    let ErrorBody { code, region, summary } =
+        ErrorBody::parse(&text).unwrap_or(ErrorBody { code: String::new(), region: None, summary: text });
+    let region = region.or_else(|| Some(head.headers.get("x-amz-bucket-region")?.to_str().ok()?.to_owned()));
+    let refusal = Refusal { status: head.status.as_u16(), code, region };
+    observed.record_refusal(&refusal);
+    attempt::report(Some(Seen::Refusal(refusal)));
     if head.status == StatusCode::TOO_MANY_REQUESTS && attempt::mode() != Mode::Plain {
         return Err(HttpError::new_boxed(HttpErrorKind::Unknown, format!("{}: {summary}", head.status).into()));
     }
@@ -246,7 +217,10 @@ impl Transport {
             tokio::select! {
                 biased;
                 response = &mut response => break response.map_err(|error| in_flight.failed(error))?,
-                Ok(()) = progress.changed() => progressed = Instant::now(),
+                Ok(()) = progress.changed() => {
+                    progressed = Instant::now();
+                    in_flight.observed.progress.fetch_add(u64::from(left >= LARGE_BYTES), Relaxed);
+                }
                 () = sleep(wait.min(RECHECK_INTERVAL)) => {}
             }
         };
@@ -261,7 +235,7 @@ impl Transport {
         let watched = |body| HttpResponseBody::new(Download { body, in_flight, timeout, deadline, bytes: 0 });
         let response = hyper::Response::from(response).map(watched);
         if !is_success {
-            return read_refusal(response).await;
+            return read_refusal(response, &self.connector.observed).await;
         }
         match Expected::of(&head.method, &head.uri) {
             Some(expected) => expected.require(response).await,

@@ -17,6 +17,7 @@ use highwater_client::code::{Code, Coded as _};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
 use std::collections::BTreeSet;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
@@ -101,6 +102,8 @@ pub(crate) struct Ownership {
     deployment: Option<String>,
     options: Options,
     contact: Contact,
+    /// During the start: the first request has timed out, and no later one has had a response.
+    pub has_hung: AtomicBool,
     pub ahead: ReadAhead,
     /// The stream of a directory's starts, once this one has ended.
     pub starts: OnceLock<Arc<DirectoryStream>>,
@@ -116,6 +119,7 @@ impl Ownership {
             deployment,
             options,
             contact,
+            has_hung: false.into(),
             ahead: ReadAhead::default(),
             starts: OnceLock::new(),
             state: Mutex::default(),

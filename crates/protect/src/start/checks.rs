@@ -2,7 +2,7 @@
 
 use super::outage::outlast;
 use super::{ahead, directory, empty};
-use crate::config::{Catalog, Config, IfEmpty, Target};
+use crate::config::{Catalog, Config, Contact, IfEmpty, Target};
 use crate::error::{Error, Result};
 use crate::member::{Directory, Named};
 use crate::ownership::Ownership;
@@ -10,10 +10,13 @@ use crate::tree::classify::{has_stream, is_database};
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, names};
+use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::holds_database;
 use highwater_sqlite::engine::Layout;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
 
 /// Entries beside a single database that are examined.
 const NEIGHBORS_MAX: usize = 1_000;
@@ -33,8 +36,10 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
     };
     let mut checked = Checked { named: Vec::new(), directory: None, tree: None, ownerships: Vec::new() };
     for (url, path) in [(config.url.clone(), config.path.clone())].into_iter().chain(config.also.clone()) {
+        let asked_at = Instant::now();
         let contact = catalog.check(&url)?;
         let ownership = Arc::new(Ownership::new(&url, config.deployment.clone(), config.options.clone(), contact));
+        ownership.has_hung.store(contact == Contact::Failed && asked_at.elapsed() >= PROGRESS_TIMEOUT, SeqCst);
         let is_directory = excluded.is_some() && checked.ownerships.is_empty();
         checked.ownerships.push(ownership.clone());
         if is_directory {

@@ -23,6 +23,7 @@ use std::fs::ReadDir;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 /// Enough for the most databases, and for the gate.
@@ -89,7 +90,14 @@ impl DirectoryStart<'_> {
         let mut found = self.tree.scan(&|file| named.contains(file) || remembered.is_plain_file(file))?;
         found.captured.retain(|file| !named.contains(file) && !self.tree.is_excluded(file));
         let timeout = if found.captured.is_empty() { start.config.options.timeout } else { Duration::ZERO };
-        let listed = match self.list(&found.databases | &found.captured, &named, timeout) {
+        let has_hung = &directory.ownership.has_hung;
+        let listed = if has_hung.load(SeqCst) && !found.captured.is_empty() && !remembered.has_lost_power() {
+            Err(Error::Unavailable(format!("{url} does not respond")))
+        } else {
+            self.list(&found.databases | &found.captured, &named, timeout)
+        };
+        has_hung.fetch_and(listed.is_err(), SeqCst);
+        let listed = match listed {
             Ok(listed) => Some(listed),
             // Without an earlier start here, the program would begin without its databases.
             Err(error) if error.is_outage() && !found.captured.is_empty() => {

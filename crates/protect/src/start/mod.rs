@@ -98,6 +98,9 @@ pub(crate) fn run(
         start.start_all(planned, || Ok(()))?;
         start.enter()?;
     }
+    for ownership in &ownerships {
+        ownership.has_hung.store(false, Ordering::SeqCst);
+    }
     let (found, named): (Vec<_>, Vec<_>) = start.databases().into_iter().partition(|it| it.name.is_in_directory());
     for database in named {
         let Named { url, file, ownership, .. } = &database.name;

@@ -133,7 +133,13 @@ fn unless_mistaken(url: &str, result: Result<(), Error>) -> Result<Contact> {
         Err(error) if error.is_mistake() || matches!(error, Error::Request(Fault::Denied(_))) => {
             Err(failure(url, &error))
         }
-        Err(_) => Ok(Contact::Failed),
+        Err(error) => {
+            // A wrong setting may be the cause, and the command can take a minute to give up.
+            if error.is_temporary() {
+                eprintln!("highwater: warning: {url} is unavailable for now: {error}");
+            }
+            Ok(Contact::Failed)
+        }
         Ok(()) => Ok(Contact::Responded),
     }
 }

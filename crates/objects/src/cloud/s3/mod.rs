@@ -1,19 +1,22 @@
 //! Amazon S3 and compatible services, configured by `AWS_` variables.
 
-mod checksum;
+mod clients;
 mod credentials;
 
+pub(super) use clients::Clients;
+
 use super::environment::{Environment, check_line, is_name, url};
-use super::provider::{Options, Provider, Setup, Uploads, Versions};
+use super::provider::{Client, Options, Provider, Setup, Versions};
+use super::renewal::renewing;
 use anyhow::{Context as _, Result, bail, ensure};
-use checksum::Md5Uploads;
+use clients::{SharedConnections, virtual_host};
 use credentials::CredentialsFile;
 use hyper::header::{HeaderMap, HeaderValue};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::client::HttpConnector as _;
 use object_store::{ClientConfigKey, ClientOptions};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 const FAMILY: &str = "AWS_";
 /// A later one replaces an earlier one.
@@ -27,6 +30,8 @@ const CREDENTIALS: [&str; 6] = [
     "AWS_WEB_IDENTITY_TOKEN_FILE",
 ];
 const CREDENTIALS_FILE: &str = "AWS_SHARED_CREDENTIALS_FILE";
+const VIRTUAL_HOSTED: &str = "AWS_VIRTUAL_HOSTED_STYLE_REQUEST";
+const UNUSABLE: &str = "cannot configure the S3 client";
 const TIGRIS_DOMAINS: [&str; 2] = [".tigris.dev", ".storage.dev"];
 const TIGRIS_KEY_PREFIX: &str = "tid_";
 
@@ -55,16 +60,28 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
         .with_http_connector(connector.clone())
         .with_bucket_name(bucket)
         .with_retry(retry);
-    let client = builder.clone().build().context("cannot configure the S3 client")?;
-    let mut uploads: Option<Uploads> = None;
-    // Some providers reject a second checksum, and Amazon's directory buckets do not support `Content-MD5`.
-    if !environment.is_true("AWS_S3_EXPRESS") && environment.get("AWS_CHECKSUM_ALGORITHM").is_none() {
-        let connections = connector.connect(&http).context("cannot configure the S3 client")?;
-        let md5 = Md5Uploads::new(builder, http, &client, connections);
-        uploads = Some(Box::new(move |payload| Ok(Arc::new(md5.client_for(payload)?))));
-    }
+    let (observed, source) = (connector.observed.clone(), builder.clone());
+    let credentials =
+        renewing(&observed, move || Ok(source.clone().build()?.credentials().clone())).context(UNUSABLE)?;
+    let connections = SharedConnections(connector.connect(&http).context(UNUSABLE)?);
+    let builder = builder.with_credentials(credentials).with_http_connector(connections);
+    // The client of a directory bucket keeps a session, and such a bucket does not support `Content-MD5`.
+    let client = if environment.is_true("AWS_S3_EXPRESS") {
+        Client::Fixed(Arc::new(builder.build().context(UNUSABLE)?))
+    } else {
+        let endpoint = if environment.is_true(VIRTUAL_HOSTED) { endpoint(&environment) } else { None };
+        Client::S3(Box::new(Clients {
+            builder,
+            options: http,
+            observed,
+            // Some providers reject a second checksum.
+            adds_md5: environment.get("AWS_CHECKSUM_ALGORITHM").is_none(),
+            virtual_host: endpoint.and_then(|endpoint| virtual_host(endpoint, bucket)),
+            uses_virtual_host: OnceLock::new(),
+        }))
+    };
     let name = host(&environment).unwrap_or_else(|| "Amazon S3".to_owned());
-    Ok(Provider { name, client: Arc::new(client), uploads, versions: Versions::ETag })
+    Ok(Provider { name, client, endpoint_variable: "AWS_ENDPOINT_URL", versions: Versions::ETag })
 }
 
 pub(super) fn isolate(environment: &mut Environment) {
@@ -74,9 +91,12 @@ pub(super) fn isolate(environment: &mut Environment) {
     }
 }
 
+fn endpoint(environment: &Environment) -> Option<&str> {
+    ENDPOINTS.iter().rev().find_map(|name| environment.get(name))
+}
+
 fn host(environment: &Environment) -> Option<String> {
-    let endpoint = ENDPOINTS.iter().rev().find_map(|name| url(environment.get(name)?).ok())?;
-    endpoint.host_str().map(str::to_owned)
+    url(endpoint(environment)?).ok()?.host_str().map(str::to_owned)
 }
 
 /// Without its header, Tigris may serve a read from a region that has not seen the latest write.
@@ -92,7 +112,7 @@ pub(super) fn headers(environment: &Environment) -> HeaderMap {
 
 fn check_bucket(environment: &Environment, name: &str) -> Result<()> {
     // Ceph puts a tenant and a colon before the name, which works only in a path.
-    let is_in_host = environment.is_true("AWS_VIRTUAL_HOSTED_STYLE_REQUEST") || environment.is_true("AWS_S3_EXPRESS");
+    let is_in_host = environment.is_true(VIRTUAL_HOSTED) || environment.is_true("AWS_S3_EXPRESS");
     ensure!(name.splitn(if is_in_host { 1 } else { 2 }, ':').all(is_name), "{name:?} is not the name of a bucket");
     Ok(())
 }

@@ -38,7 +38,7 @@ pub(crate) trait Reader {
 
     fn is_stored(&self, hash: Hash) -> bool;
     /// The results are in the same order. Their chunks are kept at least until the cut that names them ends.
-    fn upload(&mut self, pieces: Vec<Piece<'_, Self::Pin>>) -> Result<Vec<io::Result<Chunk>>>;
+    fn upload(&mut self, pieces: Vec<Piece<'_, Self::Pin>>) -> Result<Vec<io::Result<Vec<Chunk>>>>;
 }
 
 /// What the hashes of the stored version are good for.
@@ -321,7 +321,9 @@ pub(super) fn store<R: Reader>(reader: &mut R, files: &[Reading<R::Pin>]) -> Res
             parts.collect::<io::Result<Vec<_>>>().map(|parts| Content::Inline(parts.concat().into()))
         } else {
             let own = Vec::from_iter(chunks.by_ref().take(file.parts.len()));
-            own.into_iter().collect::<io::Result<_>>().map(Content::Chunks)
+            own.into_iter()
+                .collect::<io::Result<Vec<_>>>()
+                .map(|parts| Content::Chunks(parts.into_iter().flatten().collect()))
         };
         if let Ok(content) = &content {
             assert_eq!(content.bytes(), file.stat.stamp.bytes, "an entry has every byte of its file");

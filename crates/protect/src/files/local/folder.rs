@@ -31,6 +31,7 @@ const LOST: &str = "lost";
 /// A program that has moved the folder away may be about to move another in, which a new one would fail.
 const REBUILD_DELAY: Duration = Duration::from_secs(30);
 const LOCK_RETRY: Duration = Duration::from_millis(20);
+const SILENT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -303,11 +304,16 @@ impl Folder {
         self.create(&self.path)?;
         let file = self.open_file(&self.path.join(CUTS))?;
         let started = Instant::now();
+        let announced = std::sync::Once::new();
         while let Err(error) = file.try_lock() {
             if started.elapsed() >= timeout {
                 return Err(io::Error::other(format!(
                     "another process protects this directory; stop that one first ({error})"
                 )));
+            }
+            if started.elapsed() >= SILENT_WAIT_MAX {
+                announced
+                    .call_once(|| log!("waiting for another process that protects {} to end", self.root.display()));
             }
             std::thread::sleep(LOCK_RETRY);
         }

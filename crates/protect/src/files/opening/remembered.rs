@@ -3,7 +3,7 @@
 use crate::error::Result;
 use crate::files::entry::Kind;
 use crate::files::local::disk::stat_of;
-use crate::files::local::folder::{Folder, Record};
+use crate::files::local::folder::{Folder, Record, boot};
 use crate::files::local::index::Index;
 use crate::files::name::Name;
 use highwater_sqlite::capture::Options;
@@ -21,6 +21,11 @@ impl Remembered {
 
     pub fn had_files_at(&self, url: &str) -> bool {
         Record::of(&self.root).is_some_and(|record| record.url == url)
+    }
+
+    /// Whether the files must be compared with the stored ones before the program runs.
+    pub fn has_lost_power(&self) -> bool {
+        Record::of(&self.root).is_some_and(|record| record.closed_ms.is_none() && record.boot != boot())
     }
 
     /// For a start at a URL without files, so that no command takes them for protected.

@@ -186,6 +186,7 @@ impl Running {
 /// The report has its own thread, because a cut waits out an outage.
 fn report(shared: &Shared, members: &dyn Members) {
     let mut logged = None;
+    let mut uploaded = 0;
     let mut rebuilt_at = Instant::now();
     while !shared.barrier.has_ended() && shared.is_in_place() {
         let is_claimed = shared.summary.locked().is_some();
@@ -201,6 +202,10 @@ fn report(shared: &Shared, members: &dyn Members) {
         // Without a gate, nothing else would record what the program deletes during an outage.
         if shared.barrier.activity.trouble.locked().is_some() {
             shared.sync_deletions();
+        } else if let Some(bucket) = shared.barrier.writer.get().and_then(|it| it.store.remote.stream().backend()) {
+            // Chunks share a slow link, and so all end late. The bytes of a request that keeps failing do not count.
+            let before = std::mem::replace(&mut uploaded, bucket.upload_progress());
+            shared.barrier.activity.progress.fetch_add(uploaded - before, SeqCst);
         }
         let trouble = shared.publish().filter(|condition| condition.kind() != Code::FilesPending);
         match &trouble {

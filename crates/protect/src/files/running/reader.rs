@@ -68,7 +68,7 @@ impl Reader for OsReader {
         self.writer.find(hash).is_some()
     }
 
-    fn upload(&mut self, pieces: Vec<Piece<'_, Pin>>) -> Result<Vec<io::Result<Chunk>>> {
+    fn upload(&mut self, pieces: Vec<Piece<'_, Pin>>) -> Result<Vec<io::Result<Vec<Chunk>>>> {
         transfer::upload(&self.writer, &self.lease, pieces)
     }
 }

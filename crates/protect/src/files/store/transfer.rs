@@ -24,22 +24,26 @@ pub(crate) fn for_each<T: Send, R: Send>(
 }
 
 /// An error of the outer result is the store's, and an inner one the file's.
-pub(crate) fn upload(writer: &Writer, lease: &Lease, pieces: Vec<Piece<'_, Pin>>) -> Result<Vec<io::Result<Chunk>>> {
+pub(crate) fn upload(
+    writer: &Writer,
+    lease: &Lease,
+    pieces: Vec<Piece<'_, Pin>>,
+) -> Result<Vec<io::Result<Vec<Chunk>>>> {
     let pieces = pieces.into_iter().map(|piece| (piece.bytes(), piece)).collect();
     for_each(&writer.store, pieces, |piece: Piece<'_, Pin>| {
-        let chunk = upload_one(writer, lease, &piece);
+        let chunks = upload_one(writer, lease, &piece);
         lease.bytes.fetch_add(piece.bytes(), SeqCst);
-        chunk
+        chunks
     })
 }
 
-fn upload_one(writer: &Writer, lease: &Lease, piece: &Piece<'_, Pin>) -> Result<io::Result<Chunk>> {
+fn upload_one(writer: &Writer, lease: &Lease, piece: &Piece<'_, Pin>) -> Result<io::Result<Vec<Chunk>>> {
     if let Some(hash) = piece.checked_hash()
         && let Some(id) = writer.find(hash)
     {
         let is_kept = writer.keep(lease, id);
         if is_kept {
-            return Ok(Ok(Chunk { id, hash, bytes: piece.bytes() as u32 }));
+            return Ok(Ok(vec![Chunk { id, hash, bytes: piece.bytes() as u32 }]));
         }
     }
     match piece.load(Pin::read) {

@@ -225,16 +225,31 @@ impl Writer {
         self.stored.locked().contains(&id).then_some(id)
     }
 
-    /// Stores a part of a file, whose hash is `contents`.
-    pub fn put_contents(&self, lease: &Lease, contents: Hash, bytes: &[u8]) -> Result<Chunk> {
+    /// Stores a part of a file, whose hash is `contents`. It becomes one chunk, unless a proxy limits their size.
+    pub fn put_contents(&self, lease: &Lease, contents: Hash, bytes: &[u8]) -> Result<Vec<Chunk>> {
         let was_uncompressed = self.ids.locked().get(&contents) == Some(&contents);
         let compressed = if was_uncompressed { None } else { compress(bytes) };
         let id = compressed.as_deref().map_or(contents, hash);
-        self.put(lease, id, compressed.as_deref().unwrap_or(bytes))?;
+        let body = compressed.as_deref().unwrap_or(bytes);
+        let is_stored = self.keep(lease, id);
+        // A failed attempt may be what shows the limit.
+        let exceeded =
+            self.persist(|| match self.store.remote.stream().backend().and_then(|it| it.body_bytes_max()) {
+                _ if is_stored => Ok(None),
+                Some(bytes_max) if body.len() as u64 > bytes_max => Ok(Some(bytes_max)),
+                _ => self.put_once(id, body).map(|()| None),
+            })?;
+        if let Some(bytes_max) = exceeded {
+            let mut chunks = Vec::new();
+            for part in bytes.chunks(bytes_max as usize) {
+                chunks.extend(self.put_contents(lease, hash(part), part)?);
+            }
+            return Ok(chunks);
+        }
         if id != contents {
             self.ids.locked().insert(contents, id);
         }
-        Ok(Chunk { id, hash: contents, bytes: bytes.len() as u32 })
+        Ok(vec![Chunk { id, hash: contents, bytes: bytes.len() as u32 }])
     }
 
     /// Stores bytes as they are. `id` is their hash.

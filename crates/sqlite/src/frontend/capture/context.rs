@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 const LOCK_RETRY: Duration = Duration::from_millis(20);
+const SILENT_WAIT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone)]
 pub(crate) struct Context {
@@ -218,9 +219,13 @@ impl Context {
         let open = || self.disk.open(&self.folder.join("lock"), OpenMode::Create);
         let file = super::entries::with_write_access(&self.folder, open).map_err(io_error)?;
         let started = Instant::now();
+        let announced = std::sync::Once::new();
         while !file.try_lock_range(0, 1)? {
             if started.elapsed() >= self.options.timeout {
                 return Err(self.error(Code::Busy, "is being captured by another process; stop that one first"));
+            }
+            if started.elapsed() >= SILENT_WAIT_MAX {
+                announced.call_once(|| self.notice("waiting for another process that captures it to end"));
             }
             std::thread::sleep(LOCK_RETRY);
         }

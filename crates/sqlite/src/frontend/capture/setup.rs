@@ -26,6 +26,8 @@ pub struct Setup {
     pub skips_missing: bool,
     /// The server or bucket has just responded. If it is slow, the start waits for it instead of going on without a claim.
     pub has_responded: bool,
+    /// The bucket has hung for as long as a start waits. A database that is here starts without a further request.
+    pub has_hung: bool,
     /// The deployment's name, which the commands in capture's advice need.
     pub deployment: Option<String>,
     /// Replaces the stream's window.

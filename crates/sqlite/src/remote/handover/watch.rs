@@ -28,6 +28,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A capture repeats a check that has failed after this time. One failure may be a change of leader.
 const RECHECK: Duration = Duration::from_secs(3);
 const LASTING_FAILURES: u32 = 2;
+/// In this time, a request to a bucket has been repeated on a new connection.
+const LASTING_SILENCE: Duration = Duration::from_secs(4);
 
 static DATABASES: AtomicU32 = AtomicU32::new(0);
 /// This process's ID while it runs a check.
@@ -57,13 +59,20 @@ struct Failures {
     last: Option<Arc<StreamError>>,
     /// The next check is due after [`RECHECK`].
     is_suspect: bool,
+    /// When the first request began that has had no success since.
+    asked_at: Option<Instant>,
 }
 
 impl Failures {
     fn record(&mut self, check: Result<bool, StreamError>) {
         *self = match check {
             Ok(_) => Self::default(),
-            Err(error) => Self { count: self.count.saturating_add(1), last: Some(error.into()), is_suspect: true },
+            Err(error) => Self {
+                count: self.count.saturating_add(1),
+                last: Some(error.into()),
+                is_suspect: true,
+                asked_at: self.asked_at,
+            },
         };
     }
 }
@@ -106,6 +115,18 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
 
     pub fn check_soon(&self) {
         lock(&self.failures).is_suspect = true;
+    }
+
+    /// Another request to the same store has waited since then.
+    pub fn note_silence(&self, asked_at: Instant) {
+        lock(&self.failures).asked_at.get_or_insert(asked_at);
+        self.check_soon();
+    }
+
+    /// Whether a bucket has left a check without a response. A server may take that long to change its leader.
+    pub fn is_silent(&self) -> bool {
+        !self.engine.remote.transport.has_server
+            && lock(&self.failures).asked_at.is_some_and(|at| at.elapsed() >= LASTING_SILENCE)
     }
 
     /// Why a commit could not be replicated now, although none is waiting.
@@ -189,6 +210,7 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
                     }
                 }
                 if checks {
+                    lock(&failures).asked_at.get_or_insert_with(Instant::now);
                     let check = checker.try_check_ownership();
                     lock(&failures).record(check);
                 }

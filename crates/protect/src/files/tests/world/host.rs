@@ -86,7 +86,7 @@ impl Reader for World {
         self.chunks.contains_key(&hash)
     }
 
-    fn upload(&mut self, pieces: Vec<Piece<'_, Pin>>) -> Result<Vec<io::Result<Chunk>>> {
+    fn upload(&mut self, pieces: Vec<Piece<'_, Pin>>) -> Result<Vec<io::Result<Vec<Chunk>>>> {
         let upload = |piece: Piece<'_, Pin>| {
             let hash = match piece.checked_hash() {
                 Some(hash) if self.is_stored(hash) => hash,
@@ -97,7 +97,7 @@ impl Reader for World {
                     hash
                 }
             };
-            Ok(Chunk { id: hash, hash, bytes: piece.bytes() as u32 })
+            Ok(vec![Chunk { id: hash, hash, bytes: piece.bytes() as u32 }])
         };
         Ok(pieces.into_iter().map(upload).collect())
     }

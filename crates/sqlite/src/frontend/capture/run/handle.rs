@@ -215,6 +215,13 @@ impl Capture {
         }
     }
 
+    /// Like [`Self::check_contact`], while another request to its store has waited since `asked_at`.
+    pub fn note_silence(&self, asked_at: Instant) {
+        if let Some(mirror) = self.shared.mirror.get() {
+            mirror.owner.note_silence(asked_at);
+        }
+    }
+
     /// Asks the server whether another machine has claimed the stream. `false` also if it does not respond in time.
     #[must_use]
     pub fn confirm_ownership(&self, timeout: Duration) -> bool {

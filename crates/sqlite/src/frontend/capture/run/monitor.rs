@@ -174,7 +174,9 @@ impl Monitor {
             let text = format!("nothing that it sent has been acknowledged for {} s or more", STALLED.as_secs());
             return Some(Condition::coded(Code::Stalled, text));
         }
-        mirror.owner.lasting_failure().map(|error| Condition::of(&*error))
+        let silence =
+            || mirror.owner.is_silent().then(|| Condition::coded(Code::Unavailable, "the bucket does not respond"));
+        mirror.owner.lasting_failure().map(|error| Condition::of(&*error)).or_else(silence)
     }
 
     /// A `-wal` lies beside the name under which its database was opened, which may be a link in another place.

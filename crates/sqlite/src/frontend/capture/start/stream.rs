@@ -94,6 +94,10 @@ pub(super) enum CatchUp {
 
 /// Restores the mirror, or catches it up from `before`.
 pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> Result<CatchUp> {
+    if context.setup.as_ref().is_some_and(|setup| setup.has_hung) && before.is_some_and(|meta| meta.stop.is_none()) {
+        context.notice("starting, although it may be behind its stream: the bucket does not respond");
+        return Ok(CatchUp::Unreachable);
+    }
     let options = PrepareOptions { timeout: server_timeout(context), ..PrepareOptions::default() };
     let started = Instant::now();
     let deadline = Deadline::for_outage(url, context.options.timeout);

@@ -276,11 +276,7 @@ impl Backend for Handle {
     }
 
     fn put_chunk(&self, owner: Owner, id: ChunkId, bytes: &[u8]) -> Answer<()> {
-        let is_remote = self.stream.as_ref().is_ok_and(|stream| stream.connection.store.is_remote());
-        self.as_owner(owner, async |log, epoch| {
-            log.put_chunk(epoch, id, bytes).await?;
-            if is_remote { Ok(()) } else { log.confirm_chunk(id).await }
-        })
+        self.as_owner(owner, async |log, epoch| log.put_chunk(epoch, id, bytes).await)
     }
 
     fn manifest(&self, incarnation: Incarnation) -> Answer<(Digest, Bytes)> {

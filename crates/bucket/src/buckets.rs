@@ -169,11 +169,14 @@ impl Buckets {
         self.stream(url)?.require_conditions(PROGRESS_TIMEOUT)
     }
 
-    /// Checks the URL and the connection settings, and that the key fits the stream if there is one.
+    /// Checks the URL and the connection settings, and that the key fits the stream if there is one. From then
+    /// on, a `file://` URL whose directory vanishes is an outage.
     /// # Errors
     /// One of them is wrong, or the stream cannot be read.
     pub fn check_key(&self, url: &str) -> Result<()> {
-        self.stream(url)?.run(CONTACT_TIMEOUT, None, async |log| log.has_root().await).map(drop)
+        let stream = self.stream(url)?;
+        stream.connection.store.anchor(&stream.prefix);
+        stream.run(CONTACT_TIMEOUT, None, async |log| log.has_root().await).map(drop)
     }
 
     /// The streams at and below a URL.

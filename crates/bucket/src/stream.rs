@@ -47,7 +47,7 @@ struct Audit {
 pub(crate) struct Stream {
     pub url: String,
     pub connection: Arc<Connection>,
-    prefix: String,
+    pub prefix: String,
     memory: Mutex<Memory>,
     pub recent: Mutex<RecentHead>,
     schedule: Mutex<Schedule>,

@@ -233,8 +233,7 @@ impl Client {
             Some(body) => agent.run(builder.body(body)?)?,
             None => agent.run(builder.body(())?)?,
         };
-        let body = response.body_mut().with_config().limit(request.answer_bytes_max).reader();
-        let body = crate::trickle::read_body(body, PROGRESS_TIMEOUT)?;
+        let body = response.body_mut().with_config().limit(request.answer_bytes_max).read_to_vec()?;
         Ok(Reply {
             status: response.status().as_u16(),
             headers: Headers::of_map(response.headers()),

@@ -1,8 +1,10 @@
 //! A TCP transport that times out when there is no progress, regardless of total time.
 
+use crate::exchange::PROGRESS_TIMEOUT;
 use crate::failover::split_origin;
 use crate::message::Failure;
 use crate::mistake::Mistake;
+use crate::trickle::Trickle;
 use std::cell::Cell;
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -176,13 +178,22 @@ pub(crate) struct ProgressTransport {
     has_deadline: bool,
     /// The connection has no TLS, and has received nothing yet.
     expects_http: bool,
+    trickle: Trickle,
 }
 
 impl ProgressTransport {
     fn new(stream: TcpStream, timeout: Duration, probed: Option<(Agent, String)>) -> io::Result<Self> {
         let buffers = LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES);
-        let transport =
-            Self { stream, buffers, held: Vec::new(), probed, timeout, has_deadline: false, expects_http: false };
+        let transport = Self {
+            stream,
+            buffers,
+            held: Vec::new(),
+            probed,
+            timeout,
+            has_deadline: false,
+            expects_http: false,
+            trickle: Trickle::default(),
+        };
         transport.set_socket_timeouts()?;
         Ok(transport)
     }
@@ -274,6 +285,7 @@ impl Transport for ProgressTransport {
     }
 
     fn transmit_output(&mut self, amount: usize, _: NextTimeout) -> Result<(), Error> {
+        self.trickle = Trickle::default();
         if self.held.len() + amount > COALESCED_BYTES_MAX {
             return self.write_output(amount);
         }
@@ -283,6 +295,9 @@ impl Transport for ProgressTransport {
 
     fn await_input(&mut self, _: NextTimeout) -> Result<bool, Error> {
         self.write_output(0)?;
+        if self.trickle.is_overdue(Instant::now()) {
+            return Err(no_progress("the response trickled", PROGRESS_TIMEOUT));
+        }
         let mut progressed = Instant::now();
         let mut unsent = unsent_bytes(&self.stream);
         loop {
@@ -297,6 +312,7 @@ impl Transport for ProgressTransport {
                         return Err(Failure::from(mistake).into());
                     }
                     self.expects_http = false;
+                    self.trickle.record(amount, Instant::now());
                     self.buffers.input_appended(amount);
                     return Ok(amount > 0);
                 }

@@ -1,39 +1,34 @@
-//! Ends a response that never falls silent and never finishes. A proxy can keep one open with a space now and then.
+//! Notices a response that never falls silent and never finishes. A proxy can keep one open with a space now and then.
 
-use std::io::{self, ErrorKind, Read};
-use std::time::{Duration, Instant};
+use crate::exchange::PROGRESS_TIMEOUT;
+use std::time::Instant;
 
 /// Fewer bytes are no progress.
 const PROGRESS_BYTES: usize = 256;
+/// The messages of TLS can precede the response to a long poll by any time.
+const UNTIMED_READS: u32 = 4;
 
-/// Reads a whole body, unless it makes no progress for `timeout`.
-pub(crate) fn read_body(body: impl Read, timeout: Duration) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    Watched { body, timeout, progressed_at: Instant::now(), bytes: 0 }.read_to_end(&mut bytes)?;
-    Ok(bytes)
-}
-
-struct Watched<R> {
-    body: R,
-    timeout: Duration,
-    progressed_at: Instant,
-    /// Received since then.
+/// What has arrived since the request, or since the last progress.
+#[derive(Default)]
+pub(crate) struct Trickle {
     bytes: usize,
+    reads: u32,
+    since: Option<Instant>,
 }
 
-impl<R: Read> Read for Watched<R> {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let was_overdue = self.progressed_at.elapsed() >= self.timeout;
-        let count = self.body.read(buffer)?;
-        self.bytes += count;
-        // A full buffer says that the reader is the slower side.
-        if self.bytes >= PROGRESS_BYTES || count == buffer.len() {
-            (self.bytes, self.progressed_at) = (0, Instant::now());
-        } else if was_overdue && count > 0 {
-            let text = format!("the response brought only {} bytes in {} s", self.bytes, self.timeout.as_secs());
-            return Err(io::Error::new(ErrorKind::TimedOut, text));
+impl Trickle {
+    pub fn record(&mut self, bytes: usize, now: Instant) {
+        self.bytes += bytes;
+        self.reads += 1;
+        if self.bytes >= PROGRESS_BYTES {
+            *self = Self::default();
+        } else if self.reads > UNTIMED_READS {
+            self.since.get_or_insert(now);
         }
-        Ok(count)
+    }
+
+    pub fn is_overdue(&self, now: Instant) -> bool {
+        self.since.is_some_and(|since| now >= since + PROGRESS_TIMEOUT)
     }
 }
 
@@ -42,9 +37,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_pieces_fail_only_after_the_timeout() {
-        let read = |timeout| read_body(b"a".chain(&b"b"[..]), timeout).map_err(|error| error.kind());
-        assert_eq!(read(Duration::MAX), Ok(b"ab".to_vec()));
-        assert_eq!(read(Duration::ZERO), Err(ErrorKind::TimedOut));
+    fn only_many_small_pieces_become_overdue() {
+        for (bytes, reads, expected) in [(1, 10, true), (1, UNTIMED_READS, false), (PROGRESS_BYTES, 10, false)] {
+            let (mut trickle, mut now) = (Trickle::default(), Instant::now());
+            for _ in 0..reads {
+                trickle.record(bytes, now);
+                now += PROGRESS_TIMEOUT / 2;
+            }
+            assert_eq!(trickle.is_overdue(now), expected, "{reads} reads of {bytes}");
+        }
     }
 }

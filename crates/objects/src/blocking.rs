@@ -30,12 +30,9 @@ impl BlockingCalls {
         timeout: Duration,
         call: impl FnOnce() -> io::Result<T> + Clone + Send + 'static,
     ) -> io::Result<T> {
-        let mut overdue = self.overdue.locked();
-        overdue.retain(|thread| !thread.is_finished());
-        if overdue.len() >= OVERDUE_MAX {
+        if self.count_overdue() >= OVERDUE_MAX {
             return Err(timed_out(timeout));
         }
-        drop(overdue);
         let (sender, receiver) = channel();
         let work = move || {
             let started = Instant::now();
@@ -51,10 +48,16 @@ impl BlockingCalls {
         }
         let timeout = timeout.max(self.time_for_slow_disk());
         let Ok(result) = receiver.recv_timeout(timeout) else {
-            self.overdue.locked().extend(thread);
+            let mut overdue = self.overdue.locked();
+            overdue.retain(|thread| !thread.is_finished());
+            overdue.extend(thread);
             return Err(timed_out(timeout));
         };
         result
+    }
+
+    pub fn count_overdue(&self) -> usize {
+        self.overdue.locked().iter().filter(|thread| !thread.is_finished()).count()
     }
 
     /// A disk that is always slower than the timeout must still confirm writes.
@@ -87,7 +90,7 @@ mod tests {
             assert_eq!(CALLS.run(Duration::from_millis(5), write).unwrap_err().kind(), ErrorKind::TimedOut);
         }
         drop(hang);
-        while !CALLS.overdue.locked().iter().all(JoinHandle::is_finished) {
+        while CALLS.count_overdue() > 0 {
             std::thread::yield_now();
         }
         assert_eq!(*DISK.locked(), OVERDUE_MAX);

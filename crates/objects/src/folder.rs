@@ -21,7 +21,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 const LOCK_FILE: &str = "_0000000000000000";
 const LOCK_RETRY: Duration = Duration::from_millis(2);
 /// A disk that spins up, or syncs behind another program's writes, needs seconds.
-const DISK_TIMEOUT_MIN: Duration = Duration::from_secs(10);
+const DISK_TIMEOUT_MIN: Duration = Duration::from_secs(20);
 
 /// Like the mounts themselves, this belongs to the whole process.
 static SEEN: Mutex<SeenDirectories> = Mutex::new(SeenDirectories::new());
@@ -42,6 +42,10 @@ impl Store for FileSystem {
 
     fn time(&self) -> Option<Millis> {
         Some(Millis(SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_millis() as u64))
+    }
+
+    fn anchor(&self, folder: &str) {
+        SEEN.locked().add_anchor(Path::new("/").join(folder));
     }
 
     fn provider(&self) -> String {
@@ -89,6 +93,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
         return Ok(());
     }
     let Some(parent) = path.parent() else { return Ok(()) };
+    SEEN.locked().allow_missing(path)?;
     create_directory(parent)?;
     match DirBuilder::new().mode(0o700).create(path) {
         Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
@@ -132,8 +137,10 @@ impl Files {
     ) -> Pending<'static, T> {
         let path = PathBuf::from(format!("/{name}"));
         async move {
+            // A stop makes several requests, which must not each wait that long for a disk that hangs.
+            let timeout = if CALLS.count_overdue() > 0 { self.timeout } else { self.timeout.max(DISK_TIMEOUT_MIN) };
             let target = path.clone();
-            CALLS.run(self.timeout.max(DISK_TIMEOUT_MIN), move || while_mounted(&target, run)).map_err(|error| {
+            CALLS.run(timeout, move || while_mounted(&target, run)).map_err(|error| {
                 let text = format!("{}: {error}", path.display());
                 match error.kind() {
                     ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory => {

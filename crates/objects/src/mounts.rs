@@ -1,4 +1,4 @@
-//! Notices that the disk of a `file://` bucket is unmounted.
+//! Notices that the disk of a `file://` bucket is unmounted, or that its directory is moved away.
 //!
 //! The empty mount point would otherwise pass for a bucket that has lost its objects, and take new ones that the next
 //! mount hides.
@@ -7,14 +7,11 @@ use std::collections::BTreeMap;
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identity {
     mount: Mount,
     inode: u64,
-    /// A new directory often gets the inode of a deleted one.
-    born: Option<SystemTime>,
 }
 
 /// Source: statx(2). Since Linux 6.8, a mount has such an ID, which is higher than that of every earlier one.
@@ -48,13 +45,23 @@ impl Mount {
 /// The directories on the way to every object that was requested.
 pub(crate) struct SeenDirectories {
     present: BTreeMap<PathBuf, Identity>,
-    /// One that was only moved away may return, in place of the one that a write has created meanwhile.
-    vanished: BTreeMap<PathBuf, Identity>,
+    /// The directories that the user's URLs name, and whether each has existed.
+    anchors: BTreeMap<PathBuf, bool>,
 }
 
 impl SeenDirectories {
     pub(crate) const fn new() -> Self {
-        Self { present: BTreeMap::new(), vanished: BTreeMap::new() }
+        Self { present: BTreeMap::new(), anchors: BTreeMap::new() }
+    }
+
+    pub(crate) fn add_anchor(&mut self, directory: PathBuf) {
+        self.anchors.entry(directory).or_default();
+    }
+
+    /// Fails if a missing directory is or holds an anchor. What a new one took would be lost when the original returns.
+    pub(crate) fn allow_missing(&self, directory: &Path) -> io::Result<()> {
+        let is_needed = self.anchors.iter().any(|(anchor, has_existed)| *has_existed && anchor.starts_with(directory));
+        if is_needed { Err(unmounted(directory)) } else { Ok(()) }
     }
 
     /// Notes the directories of `path`, and fails if one of them has lost its mount.
@@ -73,16 +80,13 @@ impl SeenDirectories {
                 Ok(found) if found.is_dir() => Identity {
                     mount: Mount::id_of(directory).unwrap_or(Mount { number: found.dev(), is_ordered: false }),
                     inode: found.ino(),
-                    born: found.created().ok(),
                 },
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
                     // An automounter removes the mount point too.
                     if was_mount_point {
                         return Err(unmounted(directory));
                     }
-                    if let Some(before) = before {
-                        self.vanished.entry(directory.to_owned()).or_insert(before);
-                    }
+                    self.allow_missing(directory)?;
                     self.forget(directory);
                     return Ok(());
                 }
@@ -98,12 +102,14 @@ impl SeenDirectories {
                 // A disk that is mounted again may get another number, but keeps its directories.
                 let below = self.below(directory);
                 let mut leaves = below.iter().filter(|it| self.below(it).is_empty());
-                let has_returned = self.vanished.get(directory) == Some(&now);
-                if !has_returned && !below.is_empty() && !leaves.any(|leaf| leaf.is_dir()) {
+                if !below.is_empty() && !leaves.any(|leaf| leaf.is_dir()) {
                     return Err(unmounted(directory));
                 }
                 self.forget(directory);
                 self.present.insert(directory.to_owned(), now);
+            }
+            if let Some(has_existed) = self.anchors.get_mut(directory) {
+                *has_existed = true;
             }
             parent_mount = Some(now.mount);
         }
@@ -126,7 +132,7 @@ impl SeenDirectories {
 
 fn unmounted(directory: &Path) -> io::Error {
     io::Error::other(format!(
-        "{} is no longer the directory that holds the bucket. Mount its disk again, or restart if you have replaced it",
+        "{} is no longer the directory that holds the bucket. Mount it or move it back, or restart if it is lost",
         directory.display()
     ))
 }

@@ -85,16 +85,6 @@ impl Log<'_> {
         Ok(())
     }
 
-    /// Fails unless the root is beside a chunk that was just written. A write creates a directory again that has been
-    /// moved away, and the chunk is lost when the original returns.
-    pub async fn confirm_chunk(&self, id: ChunkId) -> Result<()> {
-        let loaded = self.load(self.incarnation).await;
-        if loaded.is_err() {
-            self.memory().uploaded.remove(&id);
-        }
-        loaded.map(drop)
-    }
-
     pub async fn chunk(&self, id: ChunkId) -> Result<Vec<u8>> {
         self.with_current_snapshot(async |root| {
             let uploaded = self.recall(root, |memory| memory.uploaded.get(&id).copied()).flatten();

@@ -1,10 +1,10 @@
 //! Trouble with the disk of a `file://` bucket.
 
-use super::gate::{line, respond};
+use super::gate::{assert_silent, line, respond};
 use super::place::{Kind, Place};
 use super::site::{CREATE, Running, compile_faults, insert};
 use crate::content::stock_write;
-use crate::fixture::{signal, wait_for};
+use crate::fixture::{copy_folder, signal};
 use rustix::process::Signal;
 use std::fs;
 
@@ -27,24 +27,25 @@ fn hung_disk_is_an_outage_and_a_stop_ends() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn chunk_counts_only_beside_its_root() {
+fn directory_that_is_moved_away_is_an_outage_and_takes_no_object() {
     let mut place = Place::new(Kind::Folder);
-    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
-    let mut gated = place.gated("URL data/");
+    let mut gated = place.gated("URL data/ --files");
     let mut upload = vec![0; 200_000];
     blake3::Hasher::new().finalize_xof().fill(&mut upload);
     fs::write(place.path("upload"), &upload).unwrap();
-    // The audit that follows a start must not be the one that finds the chunk missing.
-    std::thread::sleep(std::time::Duration::from_secs(4));
     place.set_down(true);
     fs::rename(place.path("upload"), place.path("data/upload")).unwrap();
-    gated.capture.wait_for("root is missing");
-    wait_for("the bucket to return", || {
-        drop(fs::remove_dir_all(place.path("replica")));
-        fs::rename(place.path("unmounted"), place.path("replica")).ok()
-    });
-    assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
+    stock_write(&place.path("data/first.db"), CREATE);
+    let client = respond(&gated);
+    gated.capture.wait_for("move it back");
+    assert_silent(&client);
+    assert!(!place.path("replica").exists());
+    // It returns from another disk, with new inodes.
+    copy_folder(&place.path("unmounted"), &place.path("copied"));
+    fs::rename(place.path("copied"), place.path("replica")).unwrap();
+    assert_eq!(line(&client).unwrap(), "saved\n");
     drop(gated);
     place.run("db restore URL new/").ok();
     assert!(fs::read(place.path("new/upload")).unwrap() == upload);
+    assert_eq!(place.restored("URL/first.db"), "1");
 }

@@ -7,16 +7,13 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 
 from services import Seaweed
 
 DELAY_S = 0.030
 # Idle replication moves less than this at a time.
 BULK_BYTES = 16 << 10
-# SeaweedFS stalls simultaneous PUTs of one name for seconds, and each start's probe makes some. With this, the link
-# passes them on one after another, which shows a start without that stall.
-QUEUES_PUTS = os.environ.get("QUEUE_PUTS") == "1"
 
 
 def serve(handle: Callable[[socket.socket], None]) -> int:
@@ -44,7 +41,6 @@ class Link:
         self.counts: Counter[str] = Counter()
         self.delay_s = DELAY_S
         self.lock = threading.Lock()
-        self.turns: dict[bytes, threading.Lock] = {}
         self.moved_bytes = 0
         self.busy_at = 0.0
         self.url = f"http://127.0.0.1:{serve(self.relay)}"
@@ -60,12 +56,10 @@ class Link:
     def relay(self, client: socket.socket) -> None:
         with socket.create_connection(("127.0.0.1", int(self.store.url.rsplit(":", 1)[1]))) as bucket:
             bucket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            turn = ExitStack()
 
             def respond() -> None:
-                with turn, suppress(OSError):
+                with suppress(OSError):
                     while data := bucket.recv(1 << 20):
-                        turn.close()
                         self.forward(data, client)
                     client.shutdown(socket.SHUT_RDWR)
 
@@ -77,8 +71,6 @@ class Link:
                     is_slot = b"/log/" in line
                     self.counts["LIST" if b"list-type" in line else line.split()[0].decode()] += 1
                     time.sleep(self.delay_s)
-                    if QUEUES_PUTS and line.startswith(b"PUT"):
-                        turn.enter_context(self.turns.setdefault(line, threading.Lock()))
                 elif len(data) == 1 and is_slot:
                     # The last byte of a PUT that was held back has a round trip of its own.
                     time.sleep(self.delay_s)

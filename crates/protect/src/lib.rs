@@ -61,7 +61,7 @@ pub mod verdict;
 pub use config::{Address, Catalog, Config, Contact, FilesConfig, GateConfig, IfEmpty, Listing, Route, Target};
 pub use error::Error;
 pub use log::log_to;
-pub use notices::show_duration;
+pub use notices::{explain_slow_start, show_duration};
 pub use renames::still_vacated;
 pub use run::{Ending, run};
 pub use tree::Uncovered;

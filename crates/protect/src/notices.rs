@@ -14,9 +14,10 @@ const STALLED_STOP: Duration = Duration::from_secs(2);
 const SLOW_START: Duration = Duration::from_millis(2_500);
 
 /// Says what a slow start waits for, unless the result is dropped first.
-pub(crate) fn explain_slow_start(config: &Config) -> Sender<()> {
+#[must_use]
+pub fn explain_slow_start(url: &str, path: &std::path::Path) -> Sender<()> {
     let (starting, started) = channel();
-    let (path, url) = (config.path.clone(), config.url.clone());
+    let (path, url) = (path.to_owned(), url.to_owned());
     let explain = move || {
         if started.recv_timeout(SLOW_START) == Err(RecvTimeoutError::Timeout) {
             log!("the start is waiting until {} has been compared with {url}", path.display());

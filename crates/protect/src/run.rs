@@ -65,7 +65,7 @@ impl Ending {
 /// The start was refused, and the command has not run.
 pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<Ending, Error> {
     supervisor::exit_if_missing(&config.command);
-    let starting = notices::explain_slow_start(config);
+    let starting = notices::explain_slow_start(&config.url, &config.path);
     let checked = start::check(config, catalog)?;
     let gates = Gates::bind(config)?;
     let monitoring = config.metrics.map(metrics::bind).transpose()?;

@@ -88,7 +88,16 @@ fn was_directory(url: &str, path: &Path, options: &Options) -> Result<bool> {
     if Layout::of(&super::captured::bound(path)).meta.exists() {
         return Ok(false);
     }
-    match DirectoryStream::exists(url, options).map_err(exit::of) {
+    let exists = |timeout| DirectoryStream::exists(url, &Options { timeout, ..options.clone() }).map_err(exit::of);
+    let _waiting = highwater_protect::explain_slow_start(url, path);
+    let mut found = exists(Duration::ZERO);
+    if let Err(error) = &found {
+        if exit::is(error, Status::Later) {
+            eprintln!("highwater: the start is waiting: {error}");
+        }
+        found = exists(options.timeout);
+    }
+    match found {
         Err(error) if exit::is(&error, Status::Later) => Err(error),
         // The key may be limited to one stream. The start reports any other mistake.
         Ok(false) | Err(_) => Ok(false),

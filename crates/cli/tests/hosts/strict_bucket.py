@@ -72,6 +72,12 @@ state: dict[str, Any] = {
     "lose_response_every": 0,
     "conditional_puts": 0,
     "down": False,
+    # A proxy's limit. With 0, there is none.
+    "body_bytes_max": 0,
+    # This many of the next uploads of slots are damaged on their way.
+    "damaged": 0,
+    # The host that is the bucket. It then also acts as a proxy for that name.
+    "host": None,
     "denies_deletes": False,
     # How many of the next requests get 403.
     "refused": 0,
@@ -177,7 +183,8 @@ class Connection(BaseHTTPRequestHandler):
             except Rejected as error:
                 if error.is_violation:
                     state["violations"].append(f"{error.code}: {self.command} {self.path}")
-                status, body, headers = error.status, f"<Error><Code>{error.code}</Code></Error>".encode(), {}
+                status, body = error.status, f"<Error><Code>{error.code}</Code></Error>".encode()
+                headers = {"x-amz-bucket-region": REGION}
             if self.command == "PUT" and "/log/" in self.path:
                 ever_stored.update(objects)
             if state["requests"] is not None and self.path != "/control":
@@ -196,9 +203,16 @@ class Connection(BaseHTTPRequestHandler):
             state.update(json.loads(self.body))
             objects.pop(state.pop("lose", None), None)
             return 200, json.dumps({**state, "objects": sorted(objects)}).encode(), {}
+        if self.path == "/role":
+            keys = {"AccessKeyId": state["key"], "SecretAccessKey": state["secret"], "Token": state["token"]}
+            return 200, json.dumps({**keys, "Expiration": "2100-01-01T00:00:00Z"}).encode(), {}
+        require(not 0 < state["body_bytes_max"] < len(self.body), 413, "", is_violation=False)
         url = urlsplit(self.path)
         query = dict(parse_qsl(url.query, keep_blank_values=True))
         bucket, _, key = unquote(url.path).removeprefix("/").partition("/")
+        if state["host"]:
+            require(self.headers["Host"] == state["host"], 404, "NoSuchBucket", is_violation=False)
+            bucket, key = "bucket", unquote(url.path).removeprefix("/")
         # This also catches a request for the instance's credentials.
         require(bucket == "bucket", 404, "NoSuchBucket")
         self.check_signature(url.path, query)
@@ -222,6 +236,11 @@ class Connection(BaseHTTPRequestHandler):
             if DIALECT in ("r2", "google"):
                 require(time.monotonic() >= written_at.get(key, 0) + 1, 429, "TooManyRequests", is_violation=False)
                 written_at[key] = time.monotonic()
+            if state["damaged"] and "/log/" in key:
+                state["damaged"] -= 1
+                self.body = self.body[::-1]
+            digest = in_base64(hashlib.md5(self.body))
+            require(self.headers.get("Content-MD5", digest) == digest, 400, "BadDigest")
             return self.put_object(key)
         require(not state["denies_deletes"], 403, "AccessDenied", is_violation=False)
         require(DIALECT != "google" or key in objects, 404, "NoSuchKey", is_violation=False)

@@ -2,6 +2,7 @@
 
 mod counts;
 mod providers;
+mod settings;
 mod trouble;
 
 use super::gate::{Gated, assert_silent, line, respond};

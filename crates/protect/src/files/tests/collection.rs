@@ -75,7 +75,7 @@ fn simulate(seed: u64) -> Result<()> {
                 let lease = writer.lease();
                 // The longer ones are compressed.
                 let bytes = vec![1; 1 << bucket.below(8)];
-                uploads.push((lease.clone(), writer.put_contents(&lease, hash(&bytes), &bytes)?));
+                uploads.push((lease.clone(), writer.put_contents(&lease, hash(&bytes), &bytes)?[0]));
             }
             (5..=10, _) if !uploads.is_empty() => {
                 let (_lease, chunk) = uploads.remove(0);
@@ -129,7 +129,7 @@ fn finds_the_removal_of_each_rule_of_a_collection() {
 fn chunks_outlive_the_loss_of_their_snapshot() {
     let bucket = new_bucket(1);
     let writer = Process::start(&bucket).unwrap().writer;
-    let chunk = writer.put_contents(&writer.lease(), hash(b"kept"), b"kept").unwrap();
+    let chunk = writer.put_contents(&writer.lease(), hash(b"kept"), b"kept").unwrap()[0];
     writer.append(&[put(0, chunk, 1)]).unwrap();
     Collection::prepare(&writer, 0, 2).unwrap().publish(&writer).unwrap();
     let catalog = writer.store.load().unwrap().catalog;
@@ -148,7 +148,7 @@ fn the_last_whole_state_outlives_the_window_until_there_is_a_newer_one() {
     let bucket = new_bucket(1);
     let write_and_collect = |time_ms: u64, mark: Option<Change>| {
         let (writer, bytes) = (Process::start(&bucket).unwrap().writer, [time_ms as u8]);
-        let mut cut = put(0, writer.put_contents(&writer.lease(), hash(&bytes), &bytes).unwrap(), time_ms);
+        let mut cut = put(0, writer.put_contents(&writer.lease(), hash(&bytes), &bytes).unwrap()[0], time_ms);
         cut.since_ms -= 1;
         cut.changes.extend(mark);
         writer.append(&[cut]).unwrap();

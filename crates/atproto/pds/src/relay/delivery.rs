@@ -34,15 +34,16 @@ pub enum Finding {
 
 impl Lookup {
     /// Checks an account's unconfirmed `events`, oldest first. `None` if the relay lacks one or the lookup failed.
+    /// `revs` are its revisions before and after the lookup.
     #[must_use]
-    pub fn finding(&self, position: Option<Position>, rev: Option<Tid>, events: &[Kind]) -> Option<Finding> {
+    pub fn finding(&self, position: Option<Position>, revs: [Option<Tid>; 2], events: &[Kind]) -> Option<Finding> {
         let mut unproven = events;
         match self {
             // It has read our latest status, or reports one that we never send. So it drops the commits by choice.
             Self::Inactive(status) if !events.contains(&Kind::Account) || status.as_deref() == Some("throttled") => {}
             // A takedown may be the relay's own, which hides the status that it has read.
             Self::Inactive(Some(status)) if status == "takendown" => return Some(Finding::Unknown),
-            _ if Verdict::of(position, [rev, rev], self) != Verdict::Current => return None,
+            _ if Verdict::of(position, revs, self) != Verdict::Current => return None,
             Self::Inactive(None) => return Some(Finding::Unknown),
             // A relay handles each account's events in order.
             Self::Active(_) => unproven = events.rsplit(|kind| *kind == Kind::Commit).next()?,
@@ -129,7 +130,7 @@ mod tests {
             (Lookup::Active(None), [false, false]),
             (Lookup::NotFound, [false, false]),
         ] {
-            let finding = |kind| lookup.finding(Some(Position::Active), rev, &[kind]);
+            let finding = |kind| lookup.finding(Some(Position::Active), [rev; 2], &[kind]);
             let confirms = |kind| matches!(finding(kind), Some(Finding::Read | Finding::Unneeded));
             assert_eq!([Kind::Commit, Kind::Account].map(confirms), expected, "{lookup:?}");
         }
@@ -145,7 +146,7 @@ mod tests {
             ([Kind::Identity, Kind::Commit], Finding::Read),
             ([Kind::Account, Kind::Sync], Finding::Unneeded),
         ] {
-            assert_eq!(Lookup::Active(rev).finding(Some(Position::Active), rev, &events), Some(expected));
+            assert_eq!(Lookup::Active(rev).finding(Some(Position::Active), [rev; 2], &events), Some(expected));
         }
     }
 

@@ -3,21 +3,25 @@
 //! Source: `cmd/relay/relay/slurper.go` of indigo. It dials a new host without a cursor, and so misses every earlier
 //! event. It reports the host as active before it has connected, so only its cursor proves that it reads.
 //! It has no cursor before its first event, so *probes* follow a crawl request, each one `#account` that changes nothing.
-//! No subscription prompts one, because the subscriber may be a stranger.
+//! One also follows a subscription without a cursor, if the relay itself then reports that it knows this host and has
+//! read nothing. The subscriber may still be a stranger, so those probes back off.
 
 use super::health::{self, Check};
 use super::stored::{self, Entry};
-use super::{BUSY_MS, DIAL_MS, Local, SETTLE_MS};
+use super::{BUSY_MS, CRAWL_MS, DIAL_MS, Local, SETTLE_MS};
 use crate::account::{Account, AccountId, Position};
 use crate::identity::RESTORED;
 use crate::state::State;
 use crate::values::ServerValue;
+use highwater_base::Backoff;
 use std::cmp::Reverse;
 
 /// Set once the relays that may have read from an earlier release or a replaced server are recorded. Any other is new.
 const TRACKED: &str = "relays.tracked";
 /// The probes after a crawl request.
 const PROBE_DELAYS_MS: [u64; 3] = [SETTLE_MS, 40_000, DIAL_MS];
+/// The pause from a probe to one that a subscription prompts.
+const PROBE_PAUSE: Backoff = Backoff { min: BUSY_MS, max: CRAWL_MS };
 
 /// The values to store at the first startup that records relays. `urls` are the configured ones, and `has_sent` says
 /// whether this startup has added events, which are not inherited.
@@ -88,6 +92,15 @@ enum Reach {
     Certain,
 }
 
+/// The probes for a relay that may have connected unasked.
+#[derive(Debug, Clone, Copy, Default)]
+struct Unasked {
+    /// There has been a subscription without a cursor since the last probe.
+    has_joined: bool,
+    probes: u32,
+    probe_from: u64,
+}
+
 /// The announcement of the accounts to one relay.
 #[derive(Debug, Clone, Default)]
 pub struct Introduction {
@@ -100,6 +113,7 @@ pub struct Introduction {
     joins_seen: u64,
     /// When the relay may have connected after a crawl request. Each time stays until a check from then on.
     expected_at: Vec<u64>,
+    unasked: Unasked,
     needs_probe: bool,
     was_asked: bool,
     /// It has served `getHostStatus` since startup, so a later 404 may come from a proxy for a dead relay.
@@ -146,6 +160,7 @@ impl Introduction {
     /// They are sent only while the relay knows this host and has read nothing.
     pub(super) fn schedule_probes(&mut self, now: u64) {
         self.expected_at = PROBE_DELAYS_MS.map(|delay| now + delay).into();
+        self.unasked.probe_from = self.unasked.probe_from.max(now + SETTLE_MS);
     }
 
     /// The accounts that this relay's announcement must cover, if it begins now.
@@ -170,6 +185,7 @@ impl Introduction {
     /// from a relay that is new or has lost its data.
     pub fn tick(&mut self, local: Local, joins: u64) -> bool {
         self.wants_check |= joins > self.joins_seen;
+        self.unasked.has_joined |= joins > self.joins_seen;
         self.joins_seen = joins;
         self.wants_check && local.subscribed && local.now >= self.check_from
     }
@@ -215,7 +231,15 @@ impl Introduction {
         // indigo goes on reporting that it has given up, until it has read an event.
         let may_be_connected = is_active || matches!(status, Some("offline" | "idle"));
         let is_expected = may_be_connected && self.expected_at.first().is_some_and(|at| local.now >= *at);
-        self.needs_probe = is_expected && cursor == Some(0);
+        self.unasked.has_joined &= may_be_connected && local.subscribed;
+        let may_have_joined = self.unasked.has_joined && local.now >= self.unasked.probe_from;
+        self.needs_probe = (is_expected || may_have_joined) && cursor == Some(0);
+        if self.needs_probe {
+            let probe_from = local.now + PROBE_PAUSE.delay(self.unasked.probes);
+            self.unasked = Unasked { has_joined: false, probes: self.unasked.probes.saturating_add(1), probe_from };
+        } else if cursor > Some(0) {
+            self.unasked = Unasked::default();
+        }
         if is_expected {
             self.expected_at.retain(|at| cursor == Some(0) && local.now < *at);
         }
@@ -237,7 +261,7 @@ impl Introduction {
         is_due
     }
 
-    /// Whether to send a probe now, because the relay has no cursor after a crawl request.
+    /// Whether to send a probe now, because the relay may be connected and has no cursor.
     pub(super) fn take_probe(&mut self) -> bool {
         std::mem::take(&mut self.needs_probe)
     }
@@ -327,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_crawl_request_prompts_a_probe() {
+    fn crawl_request_prompts_three_probes() {
         let mut introduction = Introduction::load(&pds(true), URL);
         assert!(!check(&mut introduction, 0, 0, 1) && !introduction.take_probe());
         introduction.expect_connection(0);
@@ -336,6 +360,26 @@ mod tests {
             assert_eq!(introduction.take_probe(), [5, 40, 200].contains(&second));
         }
         assert!(check(&mut introduction, 300, 10, 300), "the relay has connected at last");
+    }
+
+    #[test]
+    fn subscriptions_prompt_few_probes_and_only_on_the_report_of_the_relay() {
+        let report = |status: &str, seq| Report { status: Some(status.into()), seq: Some(seq), accounts: None };
+        for (outcome, expected) in [
+            (Check::Reported(&report("active", 0)), &[1, 61, 181, 421, 901, 1_861, 3_061][..]),
+            (Check::Reported(&report("active", 4)), &[]),
+            (Check::Reported(&report("banned", 0)), &[]),
+            (Check::HostNotFound, &[]),
+            (Check::Failed, &[]),
+        ] {
+            let mut introduction = Introduction::load(&pds(true), URL);
+            let probes = (0..3_600).filter(|&second| {
+                introduction.tick(at(second), second);
+                introduction.checked(at(second), outcome);
+                introduction.take_probe()
+            });
+            assert_eq!(Vec::from_iter(probes), expected, "{outcome:?}");
+        }
     }
 
     #[test]

@@ -25,6 +25,8 @@ enum Condition {
     Removed,
     /// It reads and accepts crawl requests, but no longer serves `getHostStatus`.
     WithoutStatus,
+    /// The same, and it does not serve `getRepoStatus` either.
+    WithoutMethods,
     /// It has stopped dialing, and reports `offline` until a crawl request.
     GaveUp,
 }
@@ -56,6 +58,7 @@ struct World {
     health: Health,
     joins: u64,
     has_stranger: bool,
+    strangers_send_cursors: bool,
     /// There has been no event and no crawl request since startup.
     is_idle: bool,
     requests: u64,
@@ -91,12 +94,30 @@ impl World {
         assert_eq!((self.health.fault(), self.requests), (fault, requests), "seed {}: a restart", self.seed);
     }
 
-    fn request_crawl(&mut self) {
-        let result = match self.relay.condition {
+    fn crawl_result(&self) -> Crawl {
+        match self.relay.condition {
             Condition::Down => Crawl::Failed,
             Condition::Removed => Crawl::Rejected,
             _ => Crawl::Accepted,
-        };
+        }
+    }
+
+    fn look_up(&mut self, local: Local, cursor: u64) {
+        self.requests += 1;
+        if matches!(self.relay.condition, Condition::Down | Condition::Removed | Condition::WithoutMethods) {
+            if self.health.needs_crawl_check(local) {
+                self.requests += 1;
+                self.health.crawl_checked(local.now, self.crawl_result());
+            }
+        } else if self.relay.handled == self.events.len() {
+            self.health.looked_up(local, cursor, &[Finding::Read]);
+        } else {
+            self.health.found_lacking();
+        }
+    }
+
+    fn request_crawl(&mut self) {
+        let result = self.crawl_result();
         self.is_idle = false;
         if self.relay.condition == Condition::GaveUp {
             self.relay.condition = Condition::Up;
@@ -114,7 +135,9 @@ impl World {
         let full = Report { status: Some(status.into()), seq, accounts };
         let (check, report) = match relay.condition {
             Condition::Down => (Check::Failed, None),
-            Condition::Removed | Condition::WithoutStatus => (Check::Reported(&empty), Some(&empty)),
+            Condition::Removed | Condition::WithoutStatus | Condition::WithoutMethods => {
+                (Check::Reported(&empty), Some(&empty))
+            }
             _ if !relay.knows_host => (Check::HostNotFound, Some(&empty)),
             _ => (Check::Reported(&full), Some(&full)),
         };
@@ -131,11 +154,8 @@ impl World {
             if is_scheduled && self.monitor.checked(local, report) {
                 self.request_crawl();
             }
-            let is_down = matches!(self.relay.condition, Condition::Down | Condition::Removed);
-            match self.health.cursor_to_look_up(local.now) {
-                Some(_) if is_down || self.relay.handled != self.events.len() => self.health.found_lacking(local.now),
-                Some(cursor) => self.health.looked_up(local, cursor, &[Finding::Read]),
-                None => {}
+            if let Some(cursor) = self.health.cursor_to_look_up(local.now) {
+                self.look_up(local, cursor);
             }
         } else if is_introduction_due {
             self.requests += 1;
@@ -155,7 +175,8 @@ impl World {
             }
         }
         if self.health.take_probe(local.now) {
-            assert!(!self.is_idle, "seed {}: a probe after an idle startup", self.seed);
+            let may_have_joined = self.joins > 0 && self.relay.knows_host && self.relay.reported == 0;
+            assert!(!self.is_idle || may_have_joined, "seed {}: a probe after an idle startup", self.seed);
             self.health.probed(local.now, self.local().seq);
             self.send(0, false);
         }
@@ -170,7 +191,8 @@ impl World {
 
     fn tick_relay(&mut self, random: &mut SplitMix) {
         let (relay, newest) = (&mut self.relay, self.events.len());
-        let is_reading = matches!(relay.condition, Condition::Up | Condition::WithoutStatus);
+        let is_reading =
+            matches!(relay.condition, Condition::Up | Condition::WithoutStatus | Condition::WithoutMethods);
         if !is_reading && relay.condition != Condition::Throttled {
             relay.connection = None;
         } else if relay.knows_host && relay.connection.is_none() {
@@ -206,6 +228,7 @@ impl World {
             match random.below(4) {
                 0 => self.restart(),
                 1 => self.has_stranger = false,
+                _ if self.strangers_send_cursors => self.has_stranger = true,
                 _ => (self.has_stranger, self.joins) = (true, self.joins + 1),
             }
             self.run(random.below(20), random);
@@ -259,9 +282,10 @@ fn with_new_relay(seed: u64, condition: Condition) -> (World, SplitMix) {
 }
 
 #[test]
-fn strangers_change_neither_the_sequence_nor_the_verdict() {
+fn cursors_of_strangers_change_neither_the_sequence_nor_the_verdict() {
     for seed in 0..50 {
         let (mut world, mut random) = with_new_relay(seed, Condition::CutOff);
+        world.strangers_send_cursors = true;
         world.disturb(&mut random);
         world.run(130, &mut random);
         assert_eq!((world.events.len(), world.health.fault()), (1, Some(Fault::Unread)), "seed {seed}");
@@ -274,12 +298,28 @@ fn strangers_change_neither_the_sequence_nor_the_verdict() {
 }
 
 #[test]
+fn strangers_without_cursors_neither_end_a_fault_nor_use_up_the_announcement() {
+    for seed in 0..50 {
+        let (mut world, mut random) = with_new_relay(seed, Condition::CutOff);
+        world.disturb(&mut random);
+        world.run(130, &mut random);
+        assert_eq!((world.health.fault(), world.relay.announcements), (Some(Fault::Unread), 0), "seed {seed}");
+        world.relay.condition = Condition::Up;
+        world.run(400, &mut random);
+        assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS), "seed {seed}");
+    }
+}
+
+#[test]
 fn event_just_before_a_restart_must_be_confirmed() {
     let (mut world, mut random) = with_new_relay(0, Condition::CutOff);
     world.send(0, false);
     world.restart();
     world.run(70, &mut random);
     assert_eq!((world.health.fault().is_some(), world.requests, world.events.len()), (true, 0, 2));
+    assert!(world.health.awaits_first_crawl());
+    world.request_crawl();
+    assert!(!world.health.awaits_first_crawl());
 }
 
 #[test]
@@ -311,7 +351,7 @@ fn with_reading_relay(seed: u64, seconds: u64) -> (World, SplitMix) {
 /// Regression: the pause after a crawl request went on although that request had worked.
 #[test]
 fn relay_that_gives_up_or_drops_the_method_is_asked_before_any_alarm() {
-    for condition in [Condition::GaveUp, Condition::WithoutStatus] {
+    for condition in [Condition::GaveUp, Condition::WithoutStatus, Condition::WithoutMethods] {
         for seconds in 55..200 {
             let (mut world, mut random) = with_reading_relay(seconds, seconds);
             world.relay.condition = condition;
@@ -359,18 +399,12 @@ fn restart_tells_a_resting_cursor_from_a_stall_without_an_event() {
     }
 }
 
-/// Regression: the events from before a relay was configured, or lost its data, counted as read.
+/// Regression: a relay that was new or had lost its data heard nothing until a write.
 #[test]
-fn relay_that_connects_unasked_to_an_idle_pds_is_a_fault_until_it_is_asked() {
+fn relay_that_connects_unasked_to_an_idle_pds_hears_of_every_account() {
     let (mut world, mut random) = with_new_relay(0, Condition::Up);
     for _ in 0..2 {
-        let events = world.events.len();
         world.run(70, &mut random);
-        assert_eq!((world.health.fault(), world.events.len()), (Some(Fault::Unread), events));
-        assert!(world.health.awaits_first_crawl());
-        world.request_crawl();
-        assert!(!world.health.awaits_first_crawl());
-        world.run(200, &mut random);
         assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS));
         world.restart();
         world.relay = Relay { knows_host: true, ..Relay::default() };
@@ -447,4 +481,48 @@ fn relay_without_the_method_stays_healthy_across_a_restart() {
     world.restart();
     world.run(130, &mut random);
     assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS));
+}
+
+/// Regression: an earlier sign of life excused a dead relay for as long as anyone subscribed.
+#[test]
+fn dead_relay_is_a_fault_at_the_same_time_with_and_without_a_stranger() {
+    use Condition::{Down, Removed, Up, WithoutMethods, WithoutStatus};
+    for before in [Up, WithoutStatus, WithoutMethods] {
+        for after in [Down, Removed] {
+            let found = [false, true].map(|has_stranger| {
+                let (mut world, mut random) = with_reading_relay(0, 130);
+                world.has_stranger = has_stranger;
+                world.relay.condition = before;
+                world.send(0, false);
+                world.run(100, &mut random);
+                world.relay.condition = after;
+                world.send(0, false);
+                let found = (1..=125).find(|_| {
+                    world.run(1, &mut random);
+                    world.health.fault().is_some()
+                });
+                world.restart();
+                world.relay.condition = before;
+                world.run(70, &mut random);
+                assert_eq!(world.health.fault(), None, "{before:?} again after {after:?}");
+                found
+            });
+            assert!(found[0] >= Some(60) && found[0] == found[1], "{before:?}, then {after:?}: {found:?}");
+        }
+    }
+}
+
+#[test]
+fn relay_without_cursors_gets_few_requests_from_a_busy_pds() {
+    for condition in [Condition::Down, Condition::Removed, Condition::WithoutStatus, Condition::WithoutMethods] {
+        let (mut world, mut random) = with_reading_relay(0, 130);
+        world.relay.condition = condition;
+        world.has_stranger = true;
+        world.requests = 0;
+        for second in 0..3_600 {
+            world.send(second % ACCOUNTS, false);
+            world.run(1, &mut random);
+        }
+        assert!(world.requests < 5 * 60, "{condition:?}: {} in an hour", world.requests);
+    }
 }

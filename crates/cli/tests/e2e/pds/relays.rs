@@ -482,3 +482,21 @@ fn announce_probes_a_private_relay() {
     highwater(["pds", "announce", "--force", "--url", &super::base(&server)]).fails(1, &["a relay"]);
     read_until(&mut socket, &account.did);
 }
+
+/// Regression: it heard nothing until a write.
+#[test]
+fn relay_that_connects_unasked_hears_of_an_idle_account() {
+    let (folder, relay) = (folder(), Relay::start());
+    let mut server = Server::new(folder.path());
+    server.restart();
+    let account = create(&server, &[]);
+    server.terminate();
+    server.options = ["--pds-relays", &relay.url].map(str::to_owned).to_vec();
+    server.restart();
+    relay.respond_with(200, r#"{"status":"active","seq":-1}"#);
+    let mut socket = subscribe(&server, "");
+    read_until(&mut socket, "#account");
+    relay.respond_with(200, r#"{"status":"active","seq":4}"#);
+    read_until(&mut socket, "#identity");
+    read_until(&mut socket, &account.did);
+}

@@ -11,16 +11,18 @@ use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Ver
 use highwater_disk::SystemClock;
 use highwater_host::{Host, Refused};
 use highwater_node::data_dir::rehearsal;
-use highwater_pds::Fact;
+use highwater_pds::frame::Kind;
 use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Check, Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
 use highwater_pds::relay::{
     CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction, is_transient, is_web_page,
 };
+use highwater_pds::{AccountId, Fact};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
 use serde_json::{Value, json};
+use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 use std::path::Path;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -29,6 +31,8 @@ use std::time::Duration;
 const TICK: Duration = Duration::from_secs(1);
 /// How long a relay may be silent. `pds announce` waits ten seconds for this server, which must respond before that.
 const RELAY_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long a sampled commit gets to reach the relay. On a busy PDS the last one is always in flight.
+const SAMPLE_DELAY: Duration = Duration::from_secs(3);
 /// Characters that are kept of a relay's text, which reaches terminals and logs.
 const TEXT_CHARS_MAX: usize = 200;
 
@@ -202,22 +206,55 @@ impl Relays {
     /// Tells a resting or unreported cursor from a stall without sending an event.
     fn look_up_unconfirmed(&self, relay: &Relay, subscribed: bool) {
         let Some(cursor) = relay.lock_state().health.cursor_to_look_up(self.clock.monotonic()) else { return };
-        let lacking = || relay.lock_state().health.found_lacking(self.clock.monotonic());
-        let Some(accounts) = self.host.accounts_after(cursor) else { return lacking() };
+        let is_sample = relay.lock_state().health.needs_only_sample();
+        let accounts = if is_sample { self.sample_after(cursor) } else { self.host.accounts_after(cursor) };
+        let Some(accounts) = accounts else { return self.check_by_crawl(relay, subscribed) };
         let mut findings = Vec::new();
         for (account, events) in accounts {
-            let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return };
-            let finding = match self.repo_status(relay, row.did.as_str()) {
-                // The relay is up, and does not tell.
-                Err(RelayError::Status(429)) => return,
-                Ok(lookup) => lookup.finding(row.position(), row.head.map(|head| head.rev), &events),
-                Err(_) => None,
+            let read_row = || self.host.state(|state| state.accounts.get(&account).cloned());
+            let Some(row) = read_row() else { return };
+            if is_sample {
+                std::thread::sleep(SAMPLE_DELAY);
+            }
+            let lookup = match self.repo_status(relay, row.did.as_str()) {
+                Ok(Lookup::Failed(_)) | Err(_) => return self.check_by_crawl(relay, subscribed),
+                Ok(lookup) => lookup,
             };
-            let Some(finding) = finding else { return lacking() };
+            let before = row.head.map(|head| head.rev);
+            let after = read_row().and_then(|row| row.head).map(|head| head.rev);
+            let Some(finding) = lookup.finding(row.position(), [before, after], &events) else {
+                return relay.lock_state().health.found_lacking();
+            };
             findings.push(finding);
         }
         let local = self.local(subscribed);
         relay.lock_state().health.looked_up(local, cursor, &findings);
+    }
+
+    /// The accounts of the last commit and the last event, with their events after `cursor`.
+    fn sample_after(&self, cursor: u64) -> Option<BTreeMap<AccountId, Vec<Kind>>> {
+        let (newest, writer) = self.host.state(|state| (state.sequence.durable, introduction::first_account(state)));
+        let last = self.host.accounts_after(newest.saturating_sub(1))?;
+        let Some(mut accounts) = self.host.accounts_after(cursor) else { return Some(last) };
+        accounts.retain(|account, _| Some(*account) == writer || last.contains_key(account));
+        Some(accounts)
+    }
+
+    /// Tells a relay that serves neither status method from a proxy for a dead one.
+    fn check_by_crawl(&self, relay: &Relay, subscribed: bool) {
+        let local = self.local(subscribed);
+        if !relay.lock_state().health.needs_crawl_check(local) {
+            return;
+        }
+        let result = match self.call_request_crawl(relay) {
+            Ok((status, body)) => Crawl::of(status, body["error"].as_str()),
+            Err(_) => Crawl::Failed,
+        };
+        relay.lock_state().health.crawl_checked(self.clock.monotonic(), result);
+    }
+
+    fn call_request_crawl(&self, relay: &Relay) -> Result<(u16, Value), RelayError> {
+        self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string()))
     }
 
     fn repo_status(&self, relay: &Relay, did: &str) -> Result<Lookup, RelayError> {
@@ -318,16 +355,12 @@ impl Relays {
     fn check(&self, relay: &Relay, local: Local, is_scheduled: bool) -> bool {
         let response = self.host_status(relay);
         let (afterwards, newest) = self.after_response(local, &response);
-        let apply = |health: &mut Health| match response.report {
-            Err(RelayError::Status(429)) => health.rate_limited(afterwards, newest),
-            _ => health.checked(afterwards, newest, response.check()),
-        };
         // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.
         let mut health = relay.lock_state().health.clone();
-        apply(&mut health);
+        health.checked(afterwards, newest, response.check());
         self.store(&relay.url, &health);
         let mut state = relay.lock_state();
-        apply(&mut state.health);
+        state.health.checked(afterwards, newest, response.check());
         let report = response.report;
         match &report {
             Ok(report) => self.log_changes(&relay.url, &state.report, report),
@@ -408,7 +441,7 @@ impl Relays {
     }
 
     fn request_crawl(&self, relay: &Relay, local: Local) -> CrawlOutcome {
-        let response = self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string()));
+        let response = self.call_request_crawl(relay);
         // A web page is no evidence that a relay reads. It is only a warning here, since the request did not fail.
         let is_page = matches!(response, Err(RelayError::WebPage));
         let (result, message) = match response {

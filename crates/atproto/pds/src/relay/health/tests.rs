@@ -2,6 +2,8 @@
 
 use super::*;
 use crate::relay::introduction::start_tracking;
+use crate::state::State;
+use crate::values::ServerValue;
 
 const URL: &str = "https://relay.test";
 
@@ -109,7 +111,7 @@ fn problems_in_the_earlier_format_outlast_an_upgrade() {
         state.sequence.note(crate::sequence::Seq(10));
         state.values.set(&ServerValue { name: name.into(), bytes: text.into(), expires: None }, state.newest);
         let mut health = Health::load(&state, URL);
-        assert_eq!((health.fault(), health.confirmed), (fault, 4));
+        assert_eq!((health.fault(), health.cursor.seq()), (fault, Some(4)));
         check(&mut health, 0, "active", Some(10));
         for value in health.unstored_values(&state, URL) {
             state.values.set(&value, state.newest);
@@ -163,6 +165,14 @@ fn restart(health: &Health) -> Health {
     Health::load(&state, URL)
 }
 
+/// Checks a relay at which every lookup fails, and which responds to a crawl request with `crawl`.
+fn check_without_lookups(health: &mut Health, local: Local, outcome: Check<'_>, crawl: Crawl) {
+    health.checked(local, 10, outcome);
+    if health.cursor_to_look_up(local.now).is_some() && health.needs_crawl_check(local) {
+        health.crawl_checked(local.now, crawl);
+    }
+}
+
 fn stalled() -> Health {
     let mut health = Health::default();
     check(&mut health, 0, "active", Some(4));
@@ -177,7 +187,7 @@ fn accepted_crawl_request_ends_no_stall() {
     for outcome in [Check::Reported(&Report::default()), Check::Reported(&active), Check::Failed] {
         let mut health = stalled();
         for second in [120, 180, 240] {
-            health.checked(at(second), 10, outcome);
+            check_without_lookups(&mut health, at(second), outcome, Crawl::Accepted);
             assert_eq!(health.fault(), Some(Fault::Unread), "{outcome:?}");
             health.crawl_requested(second * 1_000, Crawl::Accepted);
         }
@@ -194,8 +204,8 @@ fn live_relay_without_a_cursor_is_a_notice() {
         check(&mut health, 0, "active", cursor);
         health.take_introduction(1);
         health.crawl_requested(0, Crawl::Accepted);
-        for second in [5, 65, 300] {
-            health.checked(at(second), 10, outcome);
+        for second in [5, 35, 65, 300] {
+            check_without_lookups(&mut health, at(second), outcome, Crawl::Accepted);
             assert!(health.fault().is_none() && health.notice().is_some(), "{outcome:?}");
         }
         assert!(restart(&health).notice().is_some());
@@ -236,7 +246,7 @@ fn inherited_events_match_the_golden_file() {
 #[test]
 fn takedown_behind_a_resting_cursor_is_a_notice_until_a_probe_decides() {
     for (cursor, fault) in [(9, Some(Fault::Unread)), (10, None)] {
-        let mut health = Health { phase: Phase::Unchecked, newest: 10, ..Health::default() };
+        let mut health = Health { phase: Phase::Unchecked, newest: 10, needed: 10, ..Health::default() };
         check(&mut health, 0, "active", Some(9));
         assert_eq!(health.cursor_to_look_up(30_000), Some(9));
         health.looked_up(at(30), 9, &[Finding::Unknown]);
@@ -256,11 +266,12 @@ fn unconfirmed_relays_match_the_golden_file() {
     let mut state = State::default();
     state.sequence.note(crate::sequence::Seq(10));
     let mut values = start_tracking(&state, &[URL.into()], true);
-    for outcome in [Check::Failed, Check::Reported(&Report::default())] {
+    for outcome in [Check::HostNotFound, Check::Reported(&Report::default())] {
         let mut health = Health::default();
         health.crawl_requested(0, Crawl::Accepted);
         health.checked(at(5), 10, outcome);
-        values.extend(health.unstored_values(&state, URL));
+        check_without_lookups(&mut health, at(35), Check::Failed, Crawl::Accepted);
+        values.push(health.unstored_values(&state, URL).remove(0));
     }
     let lines = values.iter().map(|value| format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes)));
     assert_eq!(String::from_iter(lines), include_str!("../../../golden/relay-unconfirmed-1.txt"));
@@ -290,35 +301,49 @@ fn offline_relay_gets_no_benefit_of_the_doubt() {
     assert_eq!(check(&mut health, 60, "offline", Some(9)), Some(Fault::Unread));
 }
 
+/// Regression: status 429 excused a dead relay while anyone subscribed.
 #[test]
-fn rate_limited_check_is_a_notice_while_the_relay_may_be_connected() {
+fn relay_that_fails_every_request_is_a_fault_whoever_subscribes() {
     for subscribed in [true, false] {
-        let mut health = Health::default();
-        for second in [0, 60, 300] {
-            health.rate_limited(Local { subscribed, ..at(second) }, 10);
+        for (later, crawl) in [(Check::Failed, Crawl::Failed), (Check::Reported(&Report::default()), Crawl::Rejected)] {
+            let mut health = Health::default();
+            check(&mut health, 0, "active", Some(4));
+            for (second, outcome) in [(5, Check::Failed), (30, later), (60, later), (300, later)] {
+                check_without_lookups(&mut health, Local { subscribed, ..at(second) }, outcome, crawl);
+                assert_eq!(health.fault().is_some(), second >= 60);
+            }
         }
-        assert_eq!([health.notice().is_some(), health.fault().is_none()], [subscribed; 2]);
     }
 }
 
 #[test]
-fn rate_limited_checks_excuse_a_lag_and_no_stall() {
-    for (cursor, expected) in [(4, Some(Fault::Unread)), (5, None)] {
-        let mut health = Health::default();
-        check(&mut health, 0, "active", Some(4));
-        check(&mut health, 5, "active", Some(cursor));
-        health.rate_limited(at(30), 10);
-        health.rate_limited(at(90), 10);
-        assert_eq!(health.fault(), expected);
-    }
-}
-
-#[test]
-fn failing_relay_gets_a_pause_for_each_lookup() {
+fn failed_check_gives_a_still_cursor_no_more_time() {
     let mut health = Health::default();
-    health.rate_limited(at(0), 10);
-    health.looked_up(at(0), 0, &[Finding::Read; 40]);
-    assert_eq!([199_000, 200_000].map(|now| health.cursor_to_look_up(now)), [None, Some(0)]);
+    check(&mut health, 0, "active", Some(4));
+    check_without_lookups(&mut health, at(30), Check::Failed, Crawl::Accepted);
+    assert_eq!(check(&mut health, 60, "active", Some(4)), Some(Fault::Unread));
+}
+
+#[test]
+fn failing_relay_gets_one_sample_for_the_same_events() {
+    let mut health = Health::default();
+    health.checked(at(0), 10, Check::Failed);
+    assert_eq!([29_000, 30_000].map(|now| health.cursor_to_look_up(now)), [None, Some(0)]);
+    assert!(health.needs_only_sample());
+    health.looked_up(Local { subscribed: false, ..at(30) }, 0, &[Finding::Read]);
+    health.checked(at(900), 10, Check::Failed);
+    assert_eq!((health.fault(), health.cursor_to_look_up(999_000)), (None, None));
+}
+
+#[test]
+fn unanswered_relay_matches_the_golden_file() {
+    let mut health = Health::default();
+    check(&mut health, 0, "active", Some(4));
+    health.checked(at(60), 10, Check::Failed);
+    let value = health.unstored_values(&State::default(), URL).remove(0);
+    let line = format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
+    assert_eq!(line, include_str!("../../../golden/relay-unanswered-1.txt"));
+    assert_eq!(restart(&health).verdict, Verdict::Unanswered);
 }
 
 #[test]
@@ -327,8 +352,18 @@ fn relay_that_fails_after_an_accepted_crawl_request_is_a_fault() {
     check(&mut health, 0, "active", Some(4));
     health.crawl_requested(0, Crawl::Accepted);
     health.checked(at(5), 10, Check::Failed);
-    assert_eq!(health.cursor_to_look_up(5_000), Some(4));
-    health.found_lacking(5_000);
+    assert_eq!(health.cursor_to_look_up(30_000), Some(4));
+    health.found_lacking();
     health.checked(at(65), 10, Check::Failed);
     assert_eq!(health.fault(), Some(Fault::Unread));
+}
+
+#[test]
+fn relay_without_cursors_recovers_once_it_knows_the_host() {
+    let mut health = Health::default();
+    for second in [0, 60] {
+        health.checked(at(second), 10, Check::HostNotFound);
+    }
+    assert_eq!(health.fault(), Some(Fault::Unread));
+    assert_eq!(check(&mut health, 120, "active", None), None);
 }

@@ -1,0 +1,97 @@
+//! Stores the verdict on a relay, so that it outlasts a restart or a change of leader.
+
+use super::{Cursor, Doubt, Health, Phase, Verdict};
+use crate::relay::introduction::Introduction;
+use crate::relay::stored::{self, Entry};
+use crate::state::State;
+use crate::values::{SINGLE_USE, ServerValue};
+
+/// A restore deletes the value, and is the remedy: it announces every account above the relay's cursor.
+fn ahead_name(url: &str) -> String {
+    format!("{SINGLE_USE}relay.{url}")
+}
+
+fn cursor_name(url: &str) -> String {
+    format!("{SINGLE_USE}relay-cursor.{url}")
+}
+
+fn stored_cursor<'a>(state: &'a State, url: &str) -> Option<Entry<'a>> {
+    let earlier_name = format!("{SINGLE_USE}relay-stall.{url}");
+    stored::read(state, &cursor_name(url)).or_else(|| stored::read(state, &earlier_name))
+}
+
+/// Records that every event so far is from an earlier release or a replaced server.
+pub(crate) fn inherit_events(state: &State, url: &str) -> Option<ServerValue> {
+    let entry = Entry { word: "inherited", number: state.sequence.durable };
+    stored::change(state, cursor_name(url), entry).filter(|_| entry.number > 0 && stored_cursor(state, url).is_none())
+}
+
+fn stored_ahead(state: &State, url: &str) -> Option<u64> {
+    std::str::from_utf8(state.values.get(&ahead_name(url), state.newest)?).ok()?.parse().ok()
+}
+
+impl Health {
+    /// What a startup or a new leader knows of the relay at `url`.
+    #[must_use]
+    pub fn load(state: &State, url: &str) -> Self {
+        let newest = state.sequence.durable;
+        // A new relay, an upgrade and a restore all begin with no event confirmed.
+        let Entry { word, number } = stored_cursor(state, url).unwrap_or(Entry { word: "assumed", number: 0 });
+        let confirmed = if word == "inherited" { 0 } else { number };
+        let verdict = match word {
+            "banned" => Verdict::Banned,
+            "unread" if confirmed > 0 => Verdict::Stalled,
+            "unread" | "unanswered" => Verdict::Unanswered,
+            "inherited" if number == newest => Verdict::Unknown(Doubt::Inherited),
+            "silent" if confirmed < newest => Verdict::Unknown(Doubt::Unreported),
+            _ if confirmed < newest => Verdict::Behind,
+            "unreported" if newest > 0 => Verdict::Unknown(Doubt::Unreported),
+            _ => Verdict::Current,
+        };
+        let cursor = if matches!(word, "assumed" | "unreported") || confirmed == 0 {
+            Cursor::Unreported
+        } else if confirmed < newest {
+            Cursor::MayRest(confirmed)
+        } else {
+            Cursor::Exact(confirmed)
+        };
+        Self {
+            verdict,
+            cursor,
+            newest,
+            needed: newest,
+            ahead_at: stored_ahead(state, url),
+            phase: if confirmed < newest || verdict == Verdict::Banned { Phase::Unchecked } else { Phase::Quiet },
+            introduction: Introduction::load(state, url),
+            ..Self::default()
+        }
+    }
+
+    /// A cursor that was ahead, if it must still be stored. Once the sequence has passed it, no check finds it ahead.
+    #[must_use]
+    pub fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
+        let cursor = self.ahead_at.filter(|cursor| Some(*cursor) > stored_ahead(state, url))?;
+        Some(ServerValue { name: ahead_name(url), bytes: cursor.to_string().into(), expires: None })
+    }
+
+    /// Everything that must still be stored for [`Self::load`].
+    #[must_use]
+    pub fn unstored_values(&self, state: &State, url: &str) -> Vec<ServerValue> {
+        let known = self.cursor.seq().unwrap_or(0);
+        let reading = if known == 0 { "assumed" } else { "read" };
+        let (word, number) = match self.verdict {
+            Verdict::Banned => ("banned", known),
+            Verdict::Stalled | Verdict::Lagging => ("unread", known),
+            Verdict::Unanswered => ("unanswered", known),
+            Verdict::Unknown(Doubt::Inherited) => ("inherited", self.newest),
+            Verdict::Unknown(Doubt::Unreported) if self.cursor.seq().is_some() || self.phase == Phase::Unchecked => {
+                ("silent", known)
+            }
+            Verdict::Unknown(Doubt::Unreported) => ("unreported", self.newest),
+            Verdict::Current => (reading, self.newest),
+            Verdict::Behind | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unverifiable) => (reading, known),
+        };
+        let cursor = stored::change(state, cursor_name(url), Entry { word, number });
+        [self.unstored(state, url), cursor, self.introduction.unstored(state, url)].into_iter().flatten().collect()
+    }
+}

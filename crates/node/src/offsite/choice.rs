@@ -2,15 +2,16 @@
 
 use super::error::Error;
 use super::line;
-use super::point::{Kind, Point, tips_at};
+use super::point::{Kind, Point, Run, tips_at};
 use super::record::Record;
+use super::retention::HOUR_MS;
 use super::writer::Writer;
 use highwater_base::Millis;
 
 /// The owner's newest restore point, or the newest up to the time `at`.
 /// # Errors
-/// `NoPoint`, or `Ambiguous` if no takeover has decided between two owners that wrote at the same time, a server has
-/// written since a restore or a cluster replaced it, or the times of points without a record contradict their order.
+/// `NoPoint`, or `Ambiguous` if a replaced server disputes the owner's record, a clone writes to the owner's line, or
+/// the times of points without a record contradict their order.
 pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
     match finalists(points, at)[..] {
         [] => Err(Error::NoPoint),
@@ -27,7 +28,14 @@ pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
     }
     // The owners after a restore or a move only continued the backup.
     let is_successor = |head: &Point| !head.is_second() && head.record > chosen.record;
-    live_heads_beside(points, chosen.writer()).filter(|head| !is_successor(head)).collect()
+    let mut others = Vec::from_iter(live_heads_beside(points, chosen.writer()).filter(|head| !is_successor(head)));
+    // A restore to an earlier time also names the replaced owners that were still live then.
+    let is_predecessor = |head: &Point| {
+        head.record.zip(chosen.record).is_some_and(|(other, own)| other < own && !head.is_left_out_by(&own))
+    };
+    let was_live = |head: &Point| head.line_ended_at.is_some_and(|ended_at| ended_at > chosen.time);
+    others.extend(line::heads(points).into_iter().filter(|head| is_predecessor(head) && was_live(head)));
+    others
 }
 
 /// The newest points of the recorded writers that have not ended, except for `own`.
@@ -52,8 +60,8 @@ pub(super) fn owner_record(points: &[Point]) -> Option<Record> {
 
 /// Whether a restore may have to take this point, although `owner` names the owner.
 ///
-/// A restore or a move is recorded without a command, so it may have been a test or a copy. The replaced server shows
-/// that by writing again, and only the operator can then say which of the two is the original.
+/// A restore or a move is recorded without a command, so it may have been a test or a copy. The replaced server's line
+/// is then live again.
 fn is_contender(point: &Point, owner: &Record, at: Option<Millis>) -> bool {
     if point.writer() == owner.writer || point.kind == Kind::Manual {
         return true;
@@ -63,35 +71,60 @@ fn is_contender(point: &Point, owner: &Record, at: Option<Millis>) -> bool {
     was_live && !point.is_left_out_by(owner)
 }
 
-/// Whether a single server wrote `point`, and became the owner after the writer of `other`, in the same history.
-fn is_later_single_server(point: &Point, other: &Point) -> bool {
-    let (Some(own), Some(other)) = (point.record, other.record) else { return false };
-    own.host.is_some() && own.writer.history == other.writer.history && own.number > other.number
+/// The run that began with this record, unless its points have expired. A later run counts only its own line's points,
+/// so its numbers say nothing about another line.
+fn first_run(record: &Record, points: &[Point]) -> Option<Run> {
+    let oldest = points.iter().map(|point| point.run).filter(|run| run.writer() == record.writer).min()?;
+    (oldest.began_ms.abs_diff(record.at.0) < HOUR_MS).then_some(oldest)
+}
+
+/// Whether only the operator can decide between the owner and the other recorded writers of these `tips`.
+fn is_disputed(owner: &Record, tips: &[Point], points: &[Point]) -> bool {
+    let has_equal_claim = |other: Record| {
+        let are_cloned_clusters = other.is_cluster && owner.is_cluster && other.writer.history == owner.writer.history;
+        other.writer != owner.writer && (other.number == owner.number || are_cloned_clusters)
+    };
+    if tips.iter().filter_map(|tip| tip.record).any(has_equal_claim) {
+        return true;
+    }
+    let first_run = first_run(owner, points);
+    let was_handed_over = |tip: &Point| tip.writer() != owner.writer && first_run.is_some_and(|run| tip.precedes(&run));
+    let writing = Vec::from_iter(tips.iter().filter(|tip| tip.record.is_some() && !was_handed_over(tip)));
+    let Some(newest) = writing.iter().max_by_key(|tip| tip.time) else { return false };
+    writing.iter().any(|other| other.overlaps(&newest.run) || other.is_restored_after(newest))
+}
+
+/// The newest point of each server up to the time `at`, without those that the owner's record rules out.
+fn eligible_tips(points: &[Point], at: Option<Millis>) -> Vec<Point> {
+    let mut candidates = Vec::from_iter(points.iter().filter(|point| at.is_none_or(|at| point.time <= at)).copied());
+    let Some(owner) = owner_record(&candidates) else { return tips_at(&candidates, at) };
+    candidates.retain(|point| is_contender(point, &owner, at));
+    let mut tips = tips_at(&candidates, at);
+    let is_owners = |tip: &Point| tip.writer() == owner.writer;
+    if tips.iter().any(is_owners) && !is_disputed(&owner, &tips, &candidates) {
+        tips.retain(|tip| is_owners(tip) || tip.record.is_none());
+    }
+    tips
 }
 
 /// The point to take, followed by any that may be meant instead.
 fn finalists(points: &[Point], at: Option<Millis>) -> Vec<Point> {
-    let mut candidates = Vec::from_iter(points.iter().filter(|point| at.is_none_or(|at| point.time <= at)).copied());
-    if let Some(owner) = owner_record(&candidates) {
-        candidates.retain(|point| is_contender(point, &owner, at));
-    }
-    let tips = tips_at(&candidates, at);
+    let tips = eligible_tips(points, at);
     let Some(&newest) = tips.iter().max_by_key(|point| point.time) else { return Vec::new() };
     let is_rival = |other: &&Point| {
         // A manual point has a history of its own. Its run overlaps only a point whose writes it lacks.
         if other.overlaps(&newest.run) {
             return true;
         }
-        if newest.kind == Kind::Manual || is_later_single_server(&newest, other) {
+        if newest.kind == Kind::Manual {
             return false;
         }
         let is_same_history = other.run.history == newest.run.history;
         let is_further = is_same_history && other.number > newest.number;
         let are_recorded = other.record.is_some() && newest.record.is_some();
         // Without records, a later restore replaces the histories before it.
-        let is_restored_later = other.run.history.restores > newest.run.history.restores;
         let is_other_writer =
-            other.writer() != newest.writer() && (is_same_history || are_recorded || is_restored_later);
+            other.writer() != newest.writer() && (is_same_history || are_recorded || other.is_restored_after(&newest));
         is_further || is_other_writer
     };
     [&newest].into_iter().chain(tips.iter().filter(is_rival)).copied().collect()

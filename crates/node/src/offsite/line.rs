@@ -1,11 +1,12 @@
 //! A *line* is the restore points of one server on one host, or of one cluster at one set of addresses. A history begins
 //! with one line.
 //!
-//! A new owner *ends* the lines that it replaces. One that gets another point is live again, which shows that its server
-//! still runs. Markers beside the manifests record this, so one listing shows it, and manifests keep their names.
+//! A new owner *ends* the lines that it replaces. One is live again once it gets another point, or its server reports
+//! that it still runs. Markers beside the manifests record this, so one listing shows it, and manifests keep
+//! their names.
 
 use super::point::{Kind, Point};
-use super::writer::Line;
+use super::writer::{Line, Writer};
 use highwater_base::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +29,17 @@ pub(super) fn end_marker(head: &Point, at: Millis) -> String {
     format!("{}{}", end_prefix(head), at.0)
 }
 
+/// The name of the marker by which a server that still runs voids the end of its line. A point would do that too, but a
+/// restore would take it for a write that the owner lacks.
+pub(super) fn running_marker(head: &Point, ended_at: Millis) -> String {
+    format!("{}-running", end_marker(head, ended_at))
+}
+
+/// The name of the marker which says that a single server's line is now that of a cluster.
+pub(super) fn cluster_marker(writer: Writer) -> String {
+    format!("{}-cluster", writer.line.marker(writer.history))
+}
+
 /// The name of the marker by which a takeover forbids continuing an ended line. A later point makes it void.
 pub(super) fn takeover_marker(head: &Point) -> String {
     format!("{}-replaced-{}", head.run.line.marker(head.run.history), head.number)
@@ -43,7 +55,8 @@ pub(super) fn apply_markers(points: &mut [Point], markers: &BTreeSet<String>) {
     }
     for head in heads(points) {
         let prefix = end_prefix(&head);
-        let ended_at = markers.iter().find_map(|name| name.strip_prefix(&prefix)?.parse().ok()).map(Millis);
+        let mut ends = markers.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok()).map(Millis);
+        let ended_at = ends.find(|ended_at| !markers.contains(&running_marker(&head, *ended_at)));
         for point in points.iter_mut().filter(|point| point.is_in_line_of(&head.run)) {
             point.line_ended_at = ended_at;
         }

@@ -33,6 +33,7 @@ impl Listing {
         let takeovers = BTreeSet::from_iter(all.iter().filter(|it| it.reason == Reason::Takeover).map(|it| it.number));
         for mut record in all {
             record.next_takeover = takeovers.range(record.number + 1..).next().copied();
+            record.is_cluster |= markers.contains(&line::cluster_marker(record.writer));
             let newest = records.entry(record.writer).or_insert(record);
             *newest = record.max(*newest);
         }

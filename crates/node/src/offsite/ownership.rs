@@ -114,15 +114,10 @@ pub(super) fn settle(
     }
     if let Some(home) = home
         && let Some(successor) = find_successor(listing, &heads, &home)
+        && (is_single || is_of_single_server(bucket, &successor)?)
     {
         // The successor may have been a copy. Its line stays live, so both servers and each restore report the other.
-        if is_single {
-            return record_move(bucket, listing, &heads, None, vec![home], source);
-        }
-        // A restore follows a cluster only if no other owner's line is live.
-        if is_of_single_server(bucket, &successor)? {
-            return record_move(bucket, listing, &heads, None, vec![successor, home], source);
-        }
+        return record_move(bucket, listing, &heads, None, vec![home], source);
     }
     match home {
         Some(home) if is_single || is_live(&home) || !listing.has_marker(&line::takeover_marker(&home)) => {
@@ -239,7 +234,7 @@ pub(super) fn record_noted_host(bucket: &Bucket, listing: &Listing, source: &dyn
     if host.is_none() || !bucket.list(&addresses_folder(writer))?.is_empty() {
         return Ok(false);
     }
-    let record = Record { host, ..next_record(listing, writer, Reason::First, source) };
+    let record = Record { host, is_cluster: false, ..next_record(listing, writer, Reason::First, source) };
     put_record(bucket, &record, &rivals(listing, writer))?;
     Ok(true)
 }
@@ -257,6 +252,23 @@ pub(super) fn adopt(bucket: &Bucket, listing: &Listing, own: Writer, source: &dy
         replace_all(bucket, listing, own, Reason::First, source)?;
     }
     Ok(is_owner)
+}
+
+/// The markers that correct what the listing says about a running server, whose newest point is `newest`.
+pub(super) fn corrections(listing: &Listing, run: &Run, newest: Option<Point>, is_cluster: bool) -> Vec<String> {
+    let mut markers = Vec::new();
+    if is_cluster && listing.records.get(&run.writer()).is_some_and(|record| !record.is_cluster) {
+        markers.push(line::cluster_marker(run.writer()));
+    }
+    // A run that began in an ended line revives it with its first point.
+    let was_live = newest.is_some_and(|point| point.is_in_line_of(run) && point.line_ended_at.is_none());
+    if was_live
+        && let Some(head) = line::heads(&listing.points).iter().find(|head| head.is_in_line_of(run))
+        && let Some(ended_at) = head.line_ended_at
+    {
+        markers.push(line::running_marker(head, ended_at));
+    }
+    markers
 }
 
 /// Whether a restore would not take the points of `own`, or another server backs up beside it.
@@ -289,7 +301,8 @@ fn replace_all(
 
 fn next_record(listing: &Listing, writer: Writer, reason: Reason, source: &dyn Source) -> Record {
     let number = listing.next_record_number();
-    Record { number, reason, writer, at: source.wall(), host: single_host(source), next_takeover: None }
+    let host = single_host(source);
+    Record { number, reason, writer, at: source.wall(), host, next_takeover: None, is_cluster: host.is_none() }
 }
 
 /// Ends the lines of the `replaced` heads, and then writes a record. In the other order, an interruption would leave

@@ -147,10 +147,20 @@ impl Point {
         other.run.history == self.run.history && may_lead_here && other.number < end
     }
 
-    /// Whether `run` took over from this point. A deposed leader's last manifest may arrive after that.
+    /// Whether `run` took over from this point in the same line.
     fn is_continued_by(&self, run: &Run) -> bool {
+        self.is_in_line_of(run) && self.precedes(run)
+    }
+
+    /// Whether this was the last point before `run`. A deposed leader's last manifest may arrive after that began.
+    pub(super) fn precedes(&self, run: &Run) -> bool {
         let arrived_late = self.number == run.after + 1 && self.time.0 <= run.began_ms + SKEW_MS && *run > self.run;
-        self.is_in_line_of(run) && (self.number == run.after || arrived_late)
+        self.run.history == run.history && (self.number == run.after || arrived_late)
+    }
+
+    /// Whether its history began with a later restore than that of `other`.
+    pub(super) fn is_restored_after(&self, other: &Self) -> bool {
+        self.run.history.restores > other.run.history.restores
     }
 
     /// Whether another server wrote this while `run` was writing.

@@ -43,12 +43,14 @@ pub(super) struct Record {
     pub number: u64,
     pub reason: Reason,
     pub writer: Writer,
-    /// For people. No decision depends on it.
+    /// By its writer's clock, so it is compared only with that writer's runs.
     pub at: Millis,
     /// The hash of a single server's host name and data directory. A cluster's addresses change, and are stored apart.
     pub host: Option<u64>,
     /// The number of the first takeover after it. That is not stored, but found in the listing.
     pub next_takeover: Option<u64>,
+    /// Whether the writer is a cluster: it has no `host`, or a marker in the listing says that it has grown into one.
+    pub is_cluster: bool,
 }
 
 impl Record {
@@ -63,13 +65,15 @@ impl Record {
         let [number, restores, nonce, line, at_ms, reason, host] = fields[..] else { return None };
         let decimal = |text: &str| text.parse().ok().filter(|number: &u64| *number <= NUMBER_MAX);
         let history = History { restores: decimal(restores)?, nonce: u64::from_str_radix(nonce, 16).ok()? };
+        let host = Some(u64::from_str_radix(host, 16).ok()?).filter(|host| *host != 0);
         let record = Self {
             number: decimal(number)?,
             reason: Reason::ALL.into_iter().find(|known| known.name() == reason)?,
             writer: Writer { history, line: Line(u32::from_str_radix(line, 16).ok()?) },
             at: Millis(decimal(at_ms)?),
-            host: Some(u64::from_str_radix(host, 16).ok()?).filter(|host| *host != 0),
+            host,
             next_takeover: None,
+            is_cluster: host.is_none(),
         };
         (record.name() == name).then_some(record)
     }

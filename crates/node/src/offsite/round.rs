@@ -1,6 +1,6 @@
 //! One run's knowledge of the bucket, and the rounds that bring it up to date.
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, POINTS};
 use super::drafts;
 use super::error::Error;
 use super::manifest::{Files, Manifest, PackId, Part, Range};
@@ -222,7 +222,12 @@ impl Rounds {
         if ownership::adopt(&self.bucket, &listing, self.run.writer(), source)? {
             listing = self.bucket.listing()?;
         }
-        // It also differs if another server has ended this line. The next point then shows that this one still runs.
+        let is_cluster = !source.peer_addresses().is_empty();
+        let corrections = ownership::corrections(&listing, &self.run, self.point, is_cluster);
+        if !corrections.is_empty() {
+            self.bucket.put_markers(POINTS, corrections)?;
+            listing = self.bucket.listing()?;
+        }
         let is_listed = |own: Point| listing.points.iter().any(|point| Point { record: own.record, ..*point } == own);
         self.is_manifest_lost |= self.point.is_some_and(|own| !is_listed(own));
         // A clone with the same host or addresses writes to the same line, so only the times of its points show it.
@@ -236,7 +241,7 @@ impl Rounds {
         Ok(())
     }
 
-    /// Looks between rounds for a server that has ended this line. A restore takes its data until this run adds a point.
+    /// Looks between rounds for a server that has ended this line. That server learns from it that this one still runs.
     pub fn watch_line(&mut self, source: &dyn Source) {
         let now = source.monotonic();
         if now < self.rivals_checked_at + RIVAL_CHECK_MS {

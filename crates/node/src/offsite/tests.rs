@@ -322,7 +322,7 @@ fn restore_follows_the_records_of_the_golden_file() {
         (8, None, Some("11111111-1"), 0, "a restored server without a point"),
         (9, None, Some("22222222-1"), 0, "a restored server"),
         (10, None, None, 0, "the original still runs"),
-        (11, None, None, 0, "the restored server restarts"),
+        (11, None, Some("33333333-2"), 1, "the restored server restarts"),
         (13, None, Some("11111111-2"), 0, "a takeover"),
         (14, None, Some("11111111-2"), 1, "the restored server still runs"),
         (14, Some(35_000), Some("11111111-1"), 1, "a time at which the other was the owner"),
@@ -337,6 +337,39 @@ fn restore_follows_the_records_of_the_golden_file() {
         let owner = chosen.unwrap_or(listing.points[0]).writer();
         assert_eq!(ownership::is_shared(&listing, owner), is_disputed, "{what}");
     }
+}
+
+/// A copy of a single server starts as a cluster. The golden file has the names in the order in which they were written.
+#[test]
+fn restore_follows_the_record_unless_it_is_disputed() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-2.txt").lines());
+    for (count, expected, other_count, what) in [
+        (6, Some("aaaaa001-2"), 0, "a move"),
+        (7, Some("aaaaa001-2"), 1, "the original runs, and has no new write"),
+        (8, Some("aaaaa001-2"), 1, "its upload crossed the move"),
+        (9, None, 0, "both write"),
+        (10, Some("aaaaa002-3"), 1, "the owner restarts"),
+        (11, None, 0, "both are clusters"),
+    ] {
+        let listing = listing_of(&names[..count]);
+        let chosen = choose(&listing.points, None).ok();
+        assert_eq!(chosen.map(|point| point.id()).as_deref(), expected, "{what}");
+        let others = chosen.map_or(0, |chosen| other_writers(&listing.points, &chosen).len());
+        assert_eq!(others, other_count, "{what}");
+    }
+    let moved = listing_of(&names[..6]);
+    let original = Point { line_ended_at: None, ..moved.points[0] };
+    assert_eq!(ownership::corrections(&moved, &original.run, Some(original), true), [names[10], names[6]]);
+    assert!(ownership::corrections(&listing_of(&names), &original.run, Some(original), true).is_empty());
+}
+
+#[test]
+fn restore_to_an_earlier_time_names_a_line_that_has_ended_since() {
+    let mut names = Vec::from_iter(include_str!("../../golden/offsite-owners-2.txt").lines().take(10));
+    names.push("line-0-0000000000000000-00000-ended-3-60000");
+    let points = listing_of(&names).points;
+    let chosen = choose(&points, Some(Millis(50_000))).unwrap();
+    assert_eq!(Vec::from_iter(other_writers(&points, &chosen).iter().map(Point::id)), ["11111111-3"]);
 }
 
 #[test]
@@ -377,6 +410,7 @@ fn daily_moves_leave_only_the_points_and_markers_of_the_retention() {
             at,
             host: Some(day),
             next_takeover: None,
+            is_cluster: false,
         };
         names.extend(previous.replace(last).map(|head| line::end_marker(&head, at)));
         names.extend([record.name(), line.marker(run.history), first.name(), last.name()]);

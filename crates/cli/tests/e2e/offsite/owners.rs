@@ -288,9 +288,9 @@ fn original_that_returns_as_a_cluster_is_the_owner_again() {
     declare_cluster(&mut production);
     production.restart();
     append_and_wait(&base(&production), "real");
-    let (output, notes) = restore(&bucket);
-    assert_eq!(notes, "old real");
-    output.fails(0, &["the line of writes changed", "--point"]);
+    assert_restores_beside(&bucket, "old real", "old test");
+    restore(&bucket).0.fails(0, &["the line of writes changed", "--point"]);
+    wait_until_shared(&production, true);
 }
 
 #[test]
@@ -328,7 +328,9 @@ fn restore_after_a_complete_copy_asks_only_while_both_write() {
     assert_restores_beside(&bucket, "old real", "old test");
     wait_until_shared(&production, true);
 
-    append_and_wait(&base(&staging), " again");
+    // A single point right after a start could be the last upload of a server that stops.
+    append_and_wait(&base(&staging), " ");
+    append_and_wait(&base(&staging), "again");
     restore(&bucket).0.fails(2, &["--point"]);
     append_and_wait(&base(&production), " too");
     restore(&bucket).0.fails(2, &["--point"]);
@@ -338,6 +340,66 @@ fn restore_after_a_complete_copy_asks_only_while_both_write() {
     production.restart();
     append_and_wait(&base(&production), "!");
     assert_restores_beside(&bucket, "old real too!", "old test again");
+}
+
+/// Regression: the restore asked for a point for good, because the retired server had run once more.
+#[test]
+fn restore_follows_a_restored_server_after_its_restart() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut retired = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&retired), "old ");
+    let mut restored = staging_for(&retired, &bucket);
+    bucket.run(&["restore", "--data", text(&restored.data)], &[]).ok();
+    restored.restart();
+    append_and_wait(&base(&restored), "real");
+    append_and_wait(&base(&retired), "stale");
+    restore(&bucket).0.fails(2, &["--point"]);
+
+    retired.terminate();
+    restored.terminate();
+    restored.restart();
+    append_and_wait(&base(&restored), " too");
+    assert_restores_beside(&bucket, "old real too", "old stale");
+    wait_until_shared(&restored, true);
+}
+
+/// Only the operator can tell this copy from a moved server whose retired machine has run once more.
+#[test]
+fn restarted_complete_copy_is_reported_by_both_until_a_takeover() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    staging.restart();
+    append_and_wait(&base(&staging), " again");
+    assert_restores_beside(&bucket, "old test again", "old real");
+    wait_until_shared(&production, true);
+    wait_until_shared(&staging, true);
+
+    staging.terminate();
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    staging.restart();
+    append_and_wait(&base(&staging), "!");
+    assert_restores_beside(&bucket, "old real", "old test again!");
+}
+
+#[test]
+fn restore_asks_between_two_servers_that_have_become_clusters() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    declare_cluster(&mut staging);
+    staging.restart();
+    append_and_wait(&base(&staging), " again");
+    staging.terminate();
+    declare_cluster(&mut production);
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    restore(&bucket).0.fails(2, &["--point"]);
 }
 
 /// Leaves the bucket as a release without ownership records does.

@@ -77,6 +77,8 @@ fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
     original.cluster.trace.count("a single server was copied");
     notice(&mut original, &mut copy)?;
     if is_complete {
+        check_restore_follows(&copy, &original)?;
+        original.pass_days(1)?;
         check_restore_asks(&original)?;
     }
     take_back(&mut original, &mut copy)
@@ -132,8 +134,12 @@ fn test_restore(cluster: &mut Cluster) -> Checked {
     copy.check_default_point()?;
     check_restore_names(&original)?;
     notice(&mut original, &mut copy)?;
+    check_restore_follows(&copy, &original)?;
     restart(&mut copy)?;
     copy.pass_days(1)?;
+    check_restore_follows(&copy, &original)?;
+    original.clocks.skipped_ms += copy.now().saturating_sub(original.now());
+    original.pass_days(1)?;
     check_restore_asks(&original)?;
     original.cluster.trace.count("a test restore ran beside its original");
     take_back(&mut original, &mut copy)

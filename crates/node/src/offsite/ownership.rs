@@ -119,6 +119,11 @@ pub(super) fn settle(
         // The successor may have been a copy. Its line stays live, so both servers and each restore report the other.
         return record_move(bucket, listing, &heads, None, vec![home], source);
     }
+    if let Some(home) = home
+        && has_lost_to_replaced_history(listing, &home)
+    {
+        put_record(bucket, &next_record(listing, home.writer(), Reason::Restore, source), &[])?;
+    }
     match home {
         Some(home) if is_single || is_live(&home) || !listing.has_marker(&line::takeover_marker(&home)) => {
             Ok(Start::continuing(home))
@@ -142,6 +147,13 @@ fn find_successor(listing: &Listing, heads: &[Point], home: &Point) -> Option<Po
         return None;
     }
     heads.iter().copied().find(|head| head.writer() == owner.writer)
+}
+
+/// Whether the server that the restore of `home` replaced has become the owner by a move, and not by a takeover.
+fn has_lost_to_replaced_history(listing: &Listing, home: &Point) -> bool {
+    let Some(owner) = owner_record(&listing.points) else { return false };
+    let is_replaced = owner.writer.history.restores < home.run.history.restores;
+    is_replaced && home.record.is_some() && !home.is_left_out_by(&owner)
 }
 
 /// Whether the server continues its own line, which has gone beyond `other`. A copy has all the writes of an original that

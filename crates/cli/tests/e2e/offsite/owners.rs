@@ -362,6 +362,15 @@ fn restore_follows_a_restored_server_after_its_restart() {
     append_and_wait(&base(&restored), " too");
     assert_restores_beside(&bucket, "old real too", "old stale");
     wait_until_shared(&restored, true);
+
+    // The same holds if the retired server has recorded a move.
+    restored.terminate();
+    deploy(&mut retired);
+    append_and_wait(&base(&retired), " again");
+    retired.terminate();
+    restored.restart();
+    append_and_wait(&base(&restored), "!");
+    assert_restores_beside(&bucket, "old real too!", "old stale again");
 }
 
 /// Only the operator can tell this copy from a moved server whose retired machine has run once more.

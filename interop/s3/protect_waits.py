@@ -16,7 +16,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from urllib.parse import quote
 
-from link import DELAY_S, QUEUES_PUTS, Link, serve
+from link import DELAY_S, Link, serve
 from services import ACCESS_KEY, CURL, SECRET, free_ports, run, wait_for
 
 MEGABYTES = float(os.environ.get("MEGABYTES", "100"))
@@ -283,7 +283,7 @@ class Waits:
         ratios: list[float] = []
         ours = highwater.measure(REPEATS, ratios)
         theirs = Litestream(self.link, self.folder / "litestream").measure(REPEATS)
-        title = f"{MEGABYTES:g} MB of text rows, 30 ms a request" + (", PUTs of one name queued" if QUEUES_PUTS else "")
+        title = f"{MEGABYTES:g} MB of text rows, 30 ms a request"
         print_header(title, "Highwater", "Litestream", "Ratio", "Target")
         for row, target in TARGETS.items():
             print_row(row, f"{ours[row]:.2f} s", f"{theirs[row]:.2f} s", f"{ours[row] / theirs[row]:.2f}", target)

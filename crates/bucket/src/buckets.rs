@@ -23,8 +23,6 @@ use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// With the 2 s of its first attempt, a request that hangs delays a start by [`PROGRESS_TIMEOUT`].
-const CONTACT_TIMEOUT: Duration = Duration::from_secs(8);
 /// At exit: the timeout of a request, and the streams whose ends are recorded at a time.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(2);
 const FINISH_THREADS: usize = 16;
@@ -176,7 +174,7 @@ impl Buckets {
     pub fn check_key(&self, url: &str) -> Result<()> {
         let stream = self.stream(url)?;
         stream.connection.store.anchor(&stream.prefix);
-        stream.run(CONTACT_TIMEOUT, None, async |log| log.has_root().await).map(drop)
+        stream.run(PROGRESS_TIMEOUT, None, async |log| log.has_root().await).map(drop)
     }
 
     /// The streams at and below a URL.

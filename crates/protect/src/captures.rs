@@ -150,6 +150,8 @@ impl Captures {
         if let Some(database) = self.list().iter().find(|database| database.name.is_in_directory()) {
             database.capture.note_silence(asked_at);
             self.step(Input::Unsettled(database.name.file.clone()));
+        } else if let Some(files) = &self.files {
+            files.show_silence(true);
         }
     }
 
@@ -162,6 +164,9 @@ impl Captures {
             let has_responded = self.check_last_start(Duration::ZERO) && self.stream.is_some();
             *self.asked_at.locked() = None;
             if has_responded {
+                if let Some(files) = &self.files {
+                    files.show_silence(false);
+                }
                 for database in self.list() {
                     database.capture.retry_if_idle();
                 }

@@ -12,7 +12,7 @@ use highwater_client::code::{Code, Coded as _};
 use highwater_protect::record;
 use highwater_sqlite::capture::{Deadline, DirectoryStream, Options};
 use serde_json::json;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 
 /// Adds `advice` if a missing stream is the URL of a protected directory, which has no stream although nothing is lost.
 pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<Nodes>, advice: &str) -> anyhow::Error {
@@ -33,7 +33,10 @@ pub(super) fn warn_of_failure(url: &str, error: &anyhow::Error) {
 
 /// Repeats a listing whose failure may pass.
 pub(super) fn with_retries<T>(list: impl FnMut() -> Result<T>) -> Result<T> {
-    Deadline::for_listing(Deadline::LISTING).repeat(list, |error| exit::is(error, Status::Later), drop)
+    let announced = Once::new();
+    let announce =
+        |error| announced.call_once(|| eprintln!("highwater: repeating a listing that has failed: {error:#}"));
+    Deadline::for_listing(Deadline::LISTING).repeat(list, |error| exit::is(error, Status::Later), announce)
 }
 
 pub fn below(url: &str, nodes: Option<Nodes>) -> Result<Below> {

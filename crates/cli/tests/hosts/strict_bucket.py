@@ -45,7 +45,6 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 DIALECT = sys.argv[1] if sys.argv[1:] else "amazon"
-REGION = "eu-central-1"
 AUTHORIZATION = re.compile(r"AWS4-HMAC-SHA256 Credential=([^/]+)/([^,]+), ?SignedHeaders=([^,]+), ?Signature=(\w+)")
 # [API] A listing may have fewer keys than its limit of 1,000.
 PAGE_KEYS = 3
@@ -59,6 +58,7 @@ link = threading.Lock()
 grouping = threading.Condition()
 ever_stored: set[str] = set()
 state: dict[str, Any] = {
+    "region": "eu-central-1",
     "key": "first",
     "secret": "secret",
     "token": None,
@@ -170,7 +170,7 @@ class Connection(BaseHTTPRequestHandler):
         if self.network != state["network"]:
             state["silenced"] += 1
             threading.Event().wait()
-        time.sleep(state["delay_s"])
+        time.sleep(0 if self.path == "/control" else state["delay_s"])
         line = f"{self.command} {unquote(self.path)}"
         await_group(line)
         if self.command == "PUT" and state["bytes_per_second"]:
@@ -184,7 +184,7 @@ class Connection(BaseHTTPRequestHandler):
                 if error.is_violation:
                     state["violations"].append(f"{error.code}: {self.command} {self.path}")
                 status, body = error.status, f"<Error><Code>{error.code}</Code></Error>".encode()
-                headers = {"x-amz-bucket-region": REGION}
+                headers = {"x-amz-bucket-region": state["region"]}
             if self.command == "PUT" and "/log/" in self.path:
                 ever_stored.update(objects)
             if state["requests"] is not None and self.path != "/control":
@@ -259,7 +259,7 @@ class Connection(BaseHTTPRequestHandler):
             must_be_signed = name in ("host", "content-md5") or name.startswith("x-amz-")  # [MD5] [AMZ]
             require(name in signed or not must_be_signed, 403, "AccessDenied")
         timestamp = self.headers.get("x-amz-date", "")
-        require(scope == f"{timestamp[:8]}/{REGION}/s3/aws4_request", 400, "AuthorizationHeaderMalformed")
+        require(scope == f"{timestamp[:8]}/{state['region']}/s3/aws4_request", 400, "AuthorizationHeaderMalformed")
         sent = datetime.strptime(timestamp, "%Y%m%dT%H%M%S%z")
         require(abs(datetime.now(UTC) - sent).total_seconds() < 900, 403, "RequestTimeTooSkewed")  # [API]
         digests = ("UNSIGNED-PAYLOAD", hashlib.sha256(self.body).hexdigest())
@@ -268,7 +268,7 @@ class Connection(BaseHTTPRequestHandler):
         url = f"http://{self.headers['Host']}{quote(unquote(path))}?{urlencode(query, quote_via=quote)}"
         request = AWSRequest(self.command, url, {name: self.headers.get(name, "") for name in signed})
         request.context["timestamp"] = timestamp
-        signer = S3SigV4Auth(Credentials(key, state["secret"]), "s3", REGION)
+        signer = S3SigV4Auth(Credentials(key, state["secret"]), "s3", state["region"])
         expected = signer.signature(signer.string_to_sign(request, signer.canonical_request(request)), request)
         require(signature == expected, 403, "SignatureDoesNotMatch")
 

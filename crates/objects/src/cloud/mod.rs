@@ -126,12 +126,10 @@ impl CloudStore {
         mode: Mode,
         mut call: impl AsyncFnMut() -> object_store::Result<T>,
     ) -> Result<T, Failure> {
-        loop {
-            let region = self.observed.region.get();
-            let result = attempt::run(mode, self.provider.endpoint_variable, call()).await;
-            if result.is_ok() || self.observed.region.get() == region {
-                return result;
-            }
+        let (region, variable) = (self.observed.region(), self.provider.endpoint_variable);
+        match attempt::run(mode, variable, call()).await {
+            Err(_) if self.observed.region() != region => attempt::run(mode, variable, call()).await,
+            result => result,
         }
     }
 

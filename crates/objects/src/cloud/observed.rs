@@ -3,9 +3,9 @@
 use super::link::Link;
 use super::refusal::Refusal;
 use highwater_base::Lock as _;
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime};
 
 /// What the requests to one bucket have shown.
@@ -16,8 +16,8 @@ pub(super) struct Observed {
     pub link: Mutex<Link>,
     /// Rises when a connection fails. The idle ones are then dropped too: a router that forgot one has forgotten all.
     pub generation: AtomicU64,
-    /// The region that a refusal has named.
-    pub region: OnceLock<String>,
+    /// The region that a refusal has named last.
+    region: Mutex<Option<String>>,
     /// Credentials were rejected since their last renewal.
     pub was_denied: AtomicBool,
     /// A body was rejected as too large.
@@ -38,11 +38,15 @@ impl Observed {
         self.link.locked().silence_max()
     }
 
+    pub fn region(&self) -> Option<String> {
+        self.region.locked().clone()
+    }
+
     pub fn record_refusal(&self, refusal: &Refusal) {
         self.was_denied.fetch_or(refusal.is_of_credentials(), Relaxed);
         self.has_body_limit.fetch_or(refusal.is_of_size(), Relaxed);
         if let Some(region) = refusal.other_region() {
-            self.region.get_or_init(|| region.to_owned());
+            *self.region.locked() = Some(region.to_owned());
         }
     }
 

@@ -2,6 +2,8 @@
 
 use super::environment::Environment;
 use super::transport::Connector;
+use futures_util::future::LocalBoxFuture;
+use object_store::path::Path as ObjectPath;
 use object_store::{ObjectStore, PutPayload, RetryConfig};
 use rustls::pki_types::CertificateDer;
 use std::path::Path;
@@ -32,7 +34,16 @@ pub(super) struct Setup<'a> {
 
 pub(super) enum Client {
     Fixed(Arc<dyn ObjectStore>),
-    S3(Box<super::s3::Clients>),
+    PerRequest(Box<dyn ClientSource>),
+}
+
+pub(super) trait ClientSource: Send + Sync {
+    /// A client for `path`, which can upload only `payload`.
+    fn get<'a>(
+        &'a self,
+        path: &'a ObjectPath,
+        payload: Option<&'a PutPayload>,
+    ) -> LocalBoxFuture<'a, object_store::Result<Arc<dyn ObjectStore>>>;
 }
 
 /// What a conditional replacement compares.
@@ -55,12 +66,12 @@ impl Provider {
     /// The client for one request. That of an upload needs its `payload`.
     pub async fn client(
         &self,
-        path: &object_store::path::Path,
+        path: &ObjectPath,
         payload: Option<&PutPayload>,
     ) -> object_store::Result<Arc<dyn ObjectStore>> {
         Ok(match &self.client {
             Client::Fixed(client) => client.clone(),
-            Client::S3(clients) => Arc::new(clients.get(path, payload).await?),
+            Client::PerRequest(source) => source.get(path, payload).await?,
         })
     }
 }

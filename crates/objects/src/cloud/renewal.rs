@@ -1,5 +1,6 @@
 //! Fetches credentials again once the bucket has rejected them. The library keeps them until they are about to expire.
 
+use super::attempt::{self, Mode};
 use super::observed::Observed;
 use futures_util::future::BoxFuture;
 use highwater_base::Lock as _;
@@ -11,8 +12,8 @@ use std::time::{Duration, Instant};
 
 /// A missing permission looks the same, and must not flood the service for credentials.
 const INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// Leaves the request that waits for the renewal half of its time.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
+/// Leaves the request that waits for the renewal some of its 10 s.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
 
 type Credentials<T> = Arc<dyn CredentialProvider<Credential = T>>;
 
@@ -60,7 +61,8 @@ impl<T: Send + Sync> CredentialProvider for Renewing<T> {
         Box::pin(async move {
             // While their service is down, the old ones may still work for other requests.
             if let Some(new) = self.begin_renewal()
-                && let Ok(Ok(_)) = tokio::time::timeout(FETCH_TIMEOUT, new.get_credential()).await
+                && let Ok(Ok(_)) =
+                    tokio::time::timeout(FETCH_TIMEOUT, attempt::run(Mode::Plain, "", new.get_credential())).await
             {
                 *self.current.locked() = new;
             }

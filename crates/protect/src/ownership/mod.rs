@@ -102,7 +102,7 @@ pub(crate) struct Ownership {
     deployment: Option<String>,
     options: Options,
     contact: Contact,
-    /// During the start: the first request has timed out, and no later one has had a response.
+    /// During a start with `--gate-max-wait`: the first request has timed out, and no later one has had a response.
     pub has_hung: AtomicBool,
     pub ahead: ReadAhead,
     /// The stream of a directory's starts, once this one has ended.

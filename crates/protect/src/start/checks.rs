@@ -39,7 +39,9 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
         let asked_at = Instant::now();
         let contact = catalog.check(&url)?;
         let ownership = Arc::new(Ownership::new(&url, config.deployment.clone(), config.options.clone(), contact));
-        ownership.has_hung.store(contact == Contact::Failed && asked_at.elapsed() >= PROGRESS_TIMEOUT, SeqCst);
+        let has_hung = contact == Contact::Failed && asked_at.elapsed() >= PROGRESS_TIMEOUT;
+        // The disk may be outdated, so only an operator who has chosen to serve in an outage gets the shorter wait.
+        ownership.has_hung.store(has_hung && config.gate.max_wait.is_some(), SeqCst);
         let is_directory = excluded.is_some() && checked.ownerships.is_empty();
         checked.ownerships.push(ownership.clone());
         if is_directory {

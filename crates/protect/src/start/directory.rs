@@ -91,7 +91,8 @@ impl DirectoryStart<'_> {
         found.captured.retain(|file| !named.contains(file) && !self.tree.is_excluded(file));
         let timeout = if found.captured.is_empty() { start.config.options.timeout } else { Duration::ZERO };
         let has_hung = &directory.ownership.has_hung;
-        let listed = if has_hung.load(SeqCst) && !found.captured.is_empty() && !remembered.has_lost_power() {
+        let listed = if has_hung.load(SeqCst) && !found.captured.is_empty() && !remembered.needs_store(&found.captured)
+        {
             Err(Error::Unavailable(format!("{url} does not respond")))
         } else {
             self.list(&found.databases | &found.captured, &named, timeout)

@@ -7,10 +7,12 @@ use crate::cloud::attempt::{self, Mode};
 use crate::cloud::checksum::{CONTENT_MD5, content_md5};
 use crate::cloud::environment::url;
 use crate::cloud::observed::Observed;
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use crate::cloud::provider::ClientSource;
+use futures_util::future::LocalBoxFuture;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::client::{HttpClient, HttpConnector};
 use object_store::path::Path;
-use object_store::{ClientOptions, ObjectStore as _, PutPayload, Result};
+use object_store::{ClientOptions, ObjectStore, PutPayload, Result};
 use std::sync::{Arc, OnceLock};
 
 #[derive(Debug)]
@@ -22,14 +24,14 @@ impl HttpConnector for SharedConnections {
     }
 }
 
-pub(in crate::cloud) struct Clients {
-    pub(super) builder: AmazonS3Builder,
-    pub(super) options: ClientOptions,
-    pub(super) observed: Arc<Observed>,
-    pub(super) adds_md5: bool,
+pub(super) struct Clients {
+    pub builder: AmazonS3Builder,
+    pub options: ClientOptions,
+    pub observed: Arc<Observed>,
+    pub adds_md5: bool,
     /// See [`virtual_host`].
-    pub(super) virtual_host: Option<String>,
-    pub(super) uses_virtual_host: OnceLock<bool>,
+    pub virtual_host: Option<String>,
+    pub uses_virtual_host: OnceLock<bool>,
 }
 
 /// The endpoint with the bucket's name before its host. `None` if it has that name already, or cannot take one.
@@ -43,21 +45,28 @@ pub(super) fn virtual_host(endpoint: &str, bucket: &str) -> Option<String> {
     Some(url.as_str().trim_end_matches('/').to_owned())
 }
 
-impl Clients {
-    /// A client for `path`, which can upload only `payload`.
-    pub async fn get(&self, path: &Path, payload: Option<&PutPayload>) -> Result<AmazonS3> {
-        let mut builder = self.builder(self.choose_host(path).await?);
-        if let (true, Some(payload)) = (self.adds_md5, payload) {
-            let mut headers = self.options.get_default_headers().cloned().unwrap_or_default();
-            headers.insert(CONTENT_MD5, content_md5(payload.as_ref()));
-            builder = builder.with_client_options(self.options.clone().with_default_headers(headers));
-        }
-        builder.build()
+impl ClientSource for Clients {
+    fn get<'a>(
+        &'a self,
+        path: &'a Path,
+        payload: Option<&'a PutPayload>,
+    ) -> LocalBoxFuture<'a, Result<Arc<dyn ObjectStore>>> {
+        Box::pin(async move {
+            let mut builder = self.builder(self.choose_host(path).await?);
+            if let (true, Some(payload)) = (self.adds_md5, payload) {
+                let mut headers = self.options.get_default_headers().cloned().unwrap_or_default();
+                headers.insert(CONTENT_MD5, content_md5(payload.as_ref()));
+                builder = builder.with_client_options(self.options.clone().with_default_headers(headers));
+            }
+            Ok(Arc::new(builder.build()?) as Arc<dyn ObjectStore>)
+        })
     }
+}
 
+impl Clients {
     fn builder(&self, endpoint: Option<&str>) -> AmazonS3Builder {
         let mut builder = self.builder.clone();
-        if let Some(region) = self.observed.region.get() {
+        if let Some(region) = self.observed.region() {
             builder = builder.with_region(region);
         }
         if let Some(endpoint) = endpoint {
@@ -76,7 +85,7 @@ impl Clients {
             let failure = list(Some(host)).await.err();
             let is_virtual = failure.is_none();
             if let Some(error) = failure {
-                attempt::run(Mode::ShortTimeout, "", list(None)).await.map_err(|_| error)?;
+                attempt::run(Mode::LongTimeout, "", list(None)).await.map_err(|_| error)?;
             }
             self.uses_virtual_host.get_or_init(|| is_virtual);
         }

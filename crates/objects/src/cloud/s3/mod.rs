@@ -3,13 +3,11 @@
 mod clients;
 mod credentials;
 
-pub(super) use clients::Clients;
-
 use super::environment::{Environment, check_line, is_name, url};
 use super::provider::{Client, Options, Provider, Setup, Versions};
 use super::renewal::renewing;
 use anyhow::{Context as _, Result, bail, ensure};
-use clients::{SharedConnections, virtual_host};
+use clients::{Clients, SharedConnections, virtual_host};
 use credentials::CredentialsFile;
 use hyper::header::{HeaderMap, HeaderValue};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
@@ -70,7 +68,7 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
         Client::Fixed(Arc::new(builder.build().context(UNUSABLE)?))
     } else {
         let endpoint = if environment.is_true(VIRTUAL_HOSTED) { endpoint(&environment) } else { None };
-        Client::S3(Box::new(Clients {
+        Client::PerRequest(Box::new(Clients {
             builder,
             options: http,
             observed,

@@ -157,6 +157,11 @@ impl Record {
         disk
     }
 
+    /// `false` for a copy of the directory.
+    pub fn is_of_folder_in(&self, root: &Path) -> bool {
+        identity(&root.join(PRIVATE_FOLDER)) == Some(self.folder)
+    }
+
     /// A damaged record counts as a missing one.
     pub fn of(root: &Path) -> Option<Self> {
         serde_json::from_slice(&fs::read(root.join(PRIVATE_FOLDER).join(PRIVATE_RECORD)).ok()?).ok()
@@ -268,7 +273,7 @@ impl Folder {
             cuts: self.position.cuts,
             end: record.is_synced.then_some(self.position.end),
             is_same_boot: record.boot == boot(),
-            is_same_folder: identity(&self.path) == Some(record.folder) && record.mounts == *mounts,
+            is_same_folder: record.is_of_folder_in(&self.root) && record.mounts == *mounts,
             closed_ms: record.closed_ms,
         })
     }

@@ -7,6 +7,7 @@ use crate::files::local::folder::{Folder, Record, boot};
 use crate::files::local::index::Index;
 use crate::files::name::Name;
 use highwater_sqlite::capture::Options;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 pub(crate) struct Remembered {
@@ -23,9 +24,17 @@ impl Remembered {
         Record::of(&self.root).is_some_and(|record| record.url == url)
     }
 
-    /// Whether the files must be compared with the stored ones before the program runs.
-    pub fn has_lost_power(&self) -> bool {
-        Record::of(&self.root).is_some_and(|record| record.closed_ms.is_none() && record.boot != boot())
+    /// Whether a copy, a power loss or a missing file may keep the program from starting in an outage.
+    pub fn needs_store(&self, databases: &BTreeSet<PathBuf>) -> bool {
+        let Some(record) = Record::of(&self.root) else { return false };
+        if !record.is_of_folder_in(&self.root) {
+            return true;
+        }
+        if record.closed_ms.is_none() {
+            return record.boot != boot();
+        }
+        let databases = databases.iter().filter_map(|file| Name::within(&self.root, file)).collect();
+        !record.disk(&self.root).scan(&databases).is_ok_and(|scan| scan.paths.len() >= self.index.len())
     }
 
     /// For a start at a URL without files, so that no command takes them for protected.

@@ -60,6 +60,7 @@ impl Running {
             whole_condition: Mutex::default(),
             is_damaged: false.into(),
             is_stream_lost: false.into(),
+            is_silent: false.into(),
             syncer: OnceLock::new(),
         };
         let logs = if opening.config.has_default_logs() { Vec::new() } else { opening.config.logs.clone() };
@@ -101,6 +102,10 @@ impl Running {
     /// Why the files are not all protected.
     pub fn condition(&self) -> Option<Condition> {
         self.shared.condition().or_else(|| crate::files::local::mappings::check(&self.barrier().disk, &self.logs))
+    }
+
+    pub fn show_silence(&self, is_silent: bool) {
+        self.shared.is_silent.store(is_silent, SeqCst);
     }
 
     pub fn show_whole_condition(&self, condition: Option<Condition>) {

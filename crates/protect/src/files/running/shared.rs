@@ -84,6 +84,8 @@ pub(super) struct Shared {
     pub is_damaged: AtomicBool,
     /// That stream was deleted or replaced.
     pub is_stream_lost: AtomicBool,
+    /// The check of an idle directory without a database has hung.
+    pub is_silent: AtomicBool,
     /// Runs [`super::syncing::run`].
     pub syncer: OnceLock<Thread>,
 }
@@ -133,6 +135,9 @@ impl Shared {
     pub fn condition(&self) -> Option<Condition> {
         if let Some(error) = &*self.barrier.activity.trouble.locked() {
             return Some(Condition::of(error));
+        }
+        if self.is_silent.load(SeqCst) {
+            return Some(Condition::coded(Code::Unavailable, format!("{} does not respond", self.url)));
         }
         if self.is_stream_lost.load(SeqCst) {
             return Some(Condition::coded(Code::DatabaseMissing, describe_loss(&self.url, FILES)));

@@ -27,10 +27,7 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
         Command::Create { name, replicas, sync } => {
             let body = json!({"name": name, "numReplicas": replicas, "numSync": sync});
             let created = queues.request(Method::POST, "/v1/spools", &body)?;
-            eprintln!("If a node is lost, {}.", durability_guarantee(replicas, sync));
-            if replicas == 2 {
-                warn_of_missing_witness(queues);
-            }
+            print_guarantee(queues, replicas, sync);
             created
         }
         Command::List => return response::print(&queues.get("/v1/spools")?, json, print::spools),
@@ -51,18 +48,25 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     if json { Ok(()) } else { print::copies_and_history(&response::parse(&spool)?) }
 }
 
-fn warn_of_missing_witness(queues: &Queues) {
-    // The status needs an admin key and listener. The spool exists, so a failure here is none of the command's.
-    let status = queues.get(crate::cluster::status::PATH).ok();
-    let subject = match status.and_then(|status| response::parse::<ClusterStatus>(&status).ok()) {
-        Some(status) if !status.needs_witness() => return,
-        Some(_) => "This cluster has only two nodes, so",
+fn print_guarantee(queues: &Queues, replicas: u8, sync: u8) {
+    let guarantee = durability_guarantee(replicas, sync);
+    let lacks_witness = if replicas == 2 { needs_witness(queues) } else { Some(false) };
+    let subject = match lacks_witness {
+        Some(false) => return eprintln!("If a node is lost, {guarantee}."),
+        Some(true) => "This cluster has only two nodes, so",
         None => "If the cluster has only two nodes,",
     };
     eprintln!(
-        "That needs a majority of the control group. {subject} the spool rejects sends and receives while either is \
-         down. Add a witness on a third machine:\n  {ADD_WITNESS}"
+        "A spool needs a majority of the control group. {subject} the spool rejects sends and receives while either is \
+         down. Add a witness on a third machine:\n  {ADD_WITNESS}\n\
+         If a node is lost from a cluster with a witness or a third node, {guarantee}."
     );
+}
+
+/// `None` if the status, which needs an admin key and listener, cannot be read. That is no failure of the command.
+fn needs_witness(queues: &Queues) -> Option<bool> {
+    let status = queues.get(crate::cluster::status::PATH).ok()?;
+    Some(response::parse::<ClusterStatus>(&status).ok()?.needs_witness())
 }
 
 fn durability_guarantee(replicas: u8, sync: u8) -> &'static str {

@@ -84,8 +84,9 @@ fn two_nodes_say_beforehand_that_they_need_a_witness() {
     for loss in [1, 2].into_iter().flat_map(|node| predictions(&lab, node, &spools)) {
         assert!(loss["stops_writes"] == true && string(&loss["message"]).contains(ADD_WITNESS), "{loss}");
     }
-    lab.run(1, &["spool", "create", "new", "--replicas", "2", "--sync", "0"])
-        .fails(0, &["This cluster has", ADD_WITNESS]);
+    let created = lab.run(1, &["spool", "create", "new", "--replicas", "2", "--sync", "0"]);
+    assert!(!created.stderr.contains("If a node is lost, writes continue"), "{}", created.stderr);
+    created.fails(0, &["This cluster has", ADD_WITNESS]);
     assert!(lab.run(1, &["cluster", "status"]).ok().contains(ADD_WITNESS));
     wait_for("only notices", || (lab.run(1, &["status"]).status == 0).then_some(()));
 

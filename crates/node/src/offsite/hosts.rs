@@ -35,6 +35,11 @@ pub(super) fn changes<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Arrival> 
     arrivals.windows(2).filter(|pair| pair[0].host_hash != pair[1].host_hash).map(|pair| pair[1].clone()).collect()
 }
 
+/// Whether one of these markers names the host with this hash.
+pub(super) fn contains<'a>(names: impl Iterator<Item = &'a str>, host: u64) -> bool {
+    names.filter_map(Arrival::parse).any(|arrival| u64::from_str_radix(&arrival.host_hash, 16) == Ok(host))
+}
+
 /// The hash of the newest arrival's host, among the names of these markers.
 pub(super) fn last_host<'a>(names: impl Iterator<Item = &'a str>) -> Option<u64> {
     let last = names.filter_map(Arrival::parse).max()?;

@@ -1,12 +1,14 @@
 //! Finds the line that a single server comes from, if it runs on a host that no record names, as a container does after
-//! each deploy. Its logs are the only evidence then.
+//! each deploy. Its logs, and the host markers of an earlier release, are the only evidence then.
 
 use super::bucket::Bucket;
 use super::choice::owner_record;
 use super::comparison::{Writes, compare, is_ahead};
 use super::error::Error;
+use super::hosts;
 use super::listing::Listing;
 use super::point::Point;
+use super::record::Reason;
 use super::source::Source;
 
 /// The head of a line that a restore leaves out, if the server has continued that beyond the owner's.
@@ -50,6 +52,44 @@ pub(super) fn find_forked_line(
         }
         if compare(bucket, head, source)? == Writes::All {
             return Ok(Some(*head));
+        }
+    }
+    Ok(None)
+}
+
+/// The head of the first owner's line, if the server wrote to that before another host did. `host` is the hash of its own.
+///
+/// A release without records kept all hosts in one line, and the first record names only the last, which may have been
+/// a copy. The others have the claim of any earlier owner: on their own host, or as in [`find_forked_line`].
+pub(super) fn find_line_before_upgrade(
+    bucket: &Bucket,
+    listing: &Listing,
+    heads: &[Point],
+    host: Option<u64>,
+    source: &mut dyn Source,
+) -> Result<Option<Point>, Error> {
+    let is_first = |head: &&Point| {
+        head.record.is_some_and(|record| record.reason == Reason::First && record.next_takeover.is_none())
+    };
+    let Some(&head) = heads.iter().find(is_first) else { return Ok(None) };
+    let markers = bucket.list(&hosts::folder(head.run.history))?;
+    let names = markers.iter().map(|(name, _)| name.as_str());
+    if host.is_some_and(|host| hosts::contains(names.clone(), host)) {
+        return Ok(Some(head));
+    }
+    let mut points = Vec::from_iter(listing.points.iter().filter(|point| point.writer() == head.writer()));
+    points.sort_by_key(|point| point.order());
+    for arrival in hosts::changes(names).iter().rev() {
+        let first_with_writes = points.iter().filter(|point| point.run.after >= arrival.after).take(2).last();
+        if let Some(point) = first_with_writes
+            && compare(bucket, point, source)? != Writes::Lacking
+        {
+            return Ok(None);
+        }
+        if let Some(last) = points.iter().rfind(|point| point.number == arrival.after)
+            && compare(bucket, last, source)? == Writes::All
+        {
+            return Ok(Some(head));
         }
     }
     Ok(None)

@@ -11,7 +11,7 @@ use super::error::Error;
 use super::hosts;
 use super::line;
 use super::listing::Listing;
-use super::origin::{find_forked_line, find_left_out_line};
+use super::origin::{find_forked_line, find_left_out_line, find_line_before_upgrade};
 use super::point::{Kind, Point, Run};
 use super::record::{Reason, Record};
 use super::source::{Source, salt};
@@ -128,9 +128,14 @@ pub(super) fn settle(
         Some(home) if is_single || is_live(&home) || !listing.has_marker(&line::takeover_marker(&home)) => {
             Ok(Start::continuing(home))
         }
-        // It may be a recovery from a snapshot, so it gets a backup. That shares no file with the owner's.
         // A member whose address has changed comes from a cluster's volume, and not from a single server's.
         None if is_single || (is_on_new_host && !source.has_moved()) => {
+            let host = source.host().map(|host| hash(&host));
+            if let Some(head) = unless_overdue(find_line_before_upgrade(bucket, listing, &heads, host, source))? {
+                keep(bucket, &head, source)?;
+                return record_move(bucket, listing, &heads, None, vec![head], source);
+            }
+            // It may be a recovery from a snapshot, so it gets a backup. That shares no file with the owner's.
             let start = Start::new_line(listing, &heads, None, source);
             let record = next_record(listing, Writer { history, line: start.line }, Reason::Second, source);
             put_record(bucket, &record, &[])?;

@@ -5,6 +5,7 @@ use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, text
 use crate::operations::{cluster, peer};
 use crate::pds::base;
 use std::fs;
+use std::path::{Path, PathBuf};
 
 /// What a restore without `--point` returns.
 fn restore(bucket: &Bucket) -> (ProcessOutput, String) {
@@ -411,16 +412,67 @@ fn restore_asks_between_two_servers_that_have_become_clusters() {
     restore(&bucket).0.fails(2, &["--point"]);
 }
 
-/// Leaves the bucket as a release without ownership records does.
-fn replace_record_by_host_marker(bucket: &Bucket) {
+/// Deletes the only record, and returns the marker with which a release without records notes the newest run's host.
+fn remove_record(bucket: &Bucket) -> PathBuf {
     let points = bucket.folder.join("points");
     let entries = fs::read_dir(&points).expect("listed");
-    let mut names = entries.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned());
-    let record = names.find(|name| name.starts_with("owner-")).expect("a record");
-    let [_, _, restores, nonce, _, at_ms, _, host] = Vec::from_iter(record.split('-'))[..] else { panic!("{record}") };
-    let hosts = bucket.folder.join(format!("{restores}-{nonce}/hosts"));
-    fs::create_dir(&hosts).expect("created");
-    fs::rename(points.join(&record), hosts.join(format!("0-{at_ms}-{host}"))).expect("renamed");
+    let names = Vec::from_iter(entries.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned()));
+    let record = names.iter().find(|name| name.starts_with("owner-")).expect("a record");
+    fs::remove_file(points.join(record)).expect("removed");
+    let host = record.rsplit('-').next().expect("a host");
+    let manifests = names.iter().filter(|name| name.ends_with("-complete"));
+    let newest = manifests.max_by_key(|name| name.split('-').nth(3)).expect("a point");
+    let [restores, nonce, after, began_ms, ..] = Vec::from_iter(newest.split('-'))[..] else { panic!("{newest}") };
+    bucket.folder.join(format!("{restores}-{nonce}/hosts/{after}-{began_ms}-{host}"))
+}
+
+fn write_marker(path: &Path) {
+    fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+    fs::write(path, [0]).expect("written");
+}
+
+/// The stopped servers of [`with_older_copy`], after the copy has added "test" with a release without records.
+fn with_unrecorded_copy(bucket: &Bucket) -> [Server; 2] {
+    let [production, mut staging] = with_older_copy(bucket);
+    let production_marker = remove_record(bucket);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+    write_marker(&remove_record(bucket));
+    write_marker(&production_marker);
+    [production, staging]
+}
+
+/// Regression: the original recorded the copy as the owner and itself as a second writer.
+#[test]
+fn upgraded_original_replaces_a_copy_that_ran_last() {
+    for start in [Server::restart, deploy] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [mut production, _] = with_unrecorded_copy(&bucket);
+        start(&mut production);
+        append_and_wait(&base(&production), " too");
+        assert_eq!(restore(&bucket).1, "old real too");
+        wait_until_shared(&production, false);
+    }
+}
+
+#[test]
+fn upgraded_original_replaces_an_upgraded_copy_unless_that_took_over() {
+    for (takes_over, expected) in [(false, "old real too"), (true, "old test again")] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [mut production, mut staging] = with_unrecorded_copy(&bucket);
+        staging.restart();
+        append_and_wait(&base(&staging), " again");
+        if takes_over {
+            highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
+        }
+        staging.terminate();
+        production.restart();
+        append_and_wait(&base(&production), " too");
+        assert_eq!(restore(&bucket).1, expected);
+    }
 }
 
 /// Regression: the copy recorded itself as the first owner, and the original became a second writer.
@@ -429,7 +481,7 @@ fn copy_that_is_upgraded_first_does_not_become_the_owner() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
     let [mut production, mut staging] = with_older_copy(&bucket);
-    replace_record_by_host_marker(&bucket);
+    write_marker(&remove_record(&bucket));
     staging.restart();
     append_and_wait(&base(&staging), "test");
     assert_restores_beside(&bucket, "old real", "old test");

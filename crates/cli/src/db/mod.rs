@@ -71,8 +71,7 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
             let holder = holder::of(&url, nodes);
             if (protect::is_directory(&file) || only.is_some()) && commit.is_none() {
                 match list::below(&url, client.nodes.clone()) {
-                    Ok(mut below) if below.is_directory() => {
-                        holder.describe(&mut below.databases);
+                    Ok(below) if below.is_directory() => {
                         return restore::directory(
                             &url,
                             below,

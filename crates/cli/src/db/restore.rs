@@ -19,6 +19,7 @@ use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::{self, RestoreMode};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Instant;
@@ -136,6 +137,11 @@ pub fn directory(
             below.databases.retain(|(other, _)| *other != name);
         }
     }
+    // A description can download as much as the restore itself.
+    let holder = super::holder::of(url, nodes);
+    if at.is_some() || has_clash(&below) {
+        holder.describe(&mut below.databases);
+    }
     for name in displaced(&below, at) {
         eprintln!("highwater: warning: {name} is left out, because a later database or folder has taken its name");
         below.databases.retain(|(other, _)| *other != name);
@@ -160,10 +166,12 @@ pub fn directory(
     };
     let mut results = Vec::new();
     let (mut failed, mut newer) = (0, 0);
-    for (name, database) in &below.databases {
+    let leave_out = |name: &str| eprintln!("highwater: {name} is left out, because it had no commit yet");
+    for entry in &mut below.databases {
+        let (name, database) = &*entry;
         let file = std::path::absolute(root.join(name))?;
         if !existed(database, at) {
-            eprintln!("highwater: {name} is left out, because it had no commit yet");
+            leave_out(name);
             continue;
         }
         // The last whole state of the files outlives the retention window, and a database's history does not.
@@ -172,7 +180,13 @@ pub fn directory(
             eprintln!("highwater: warning: {name} no longer has that time, so its oldest state is restored");
             newer += 1;
         }
-        match restore_one(name, &file, oldest.map_or(mode, RestoreMode::Commit)) {
+        let restored = restore_one(name, &file, oldest.map_or(mode, RestoreMode::Commit));
+        if restored.is_err() && database.contents.is_none() {
+            holder.describe(std::slice::from_mut(entry));
+        }
+        let (name, database) = &*entry;
+        match restored {
+            Err(_) if !existed(database, at) => leave_out(name),
             Ok(commit) if json => results.push(json!({ "path": file, "commit": commit })),
             Ok(commit) => println!("{} holds commit {commit}", file.display()),
             Err(error) => {
@@ -229,6 +243,12 @@ pub fn directory(
 fn oldest_commit_after(database: &Database, at: Option<Millis>) -> Option<NonZeroU64> {
     let oldest = database.contents.as_ref()?.oldest.as_ref()?;
     if oldest.time_ms? > at?.0 { NonZeroU64::new(oldest.commit) } else { None }
+}
+
+/// Whether one database has the name of another's folder.
+fn has_clash(below: &Below) -> bool {
+    let names = BTreeSet::from_iter(below.databases.iter().map(|(name, _)| Path::new(name)));
+    names.iter().any(|name| name.ancestors().skip(1).any(|folder| names.contains(folder)))
 }
 
 /// A stream outlives its database, so a name can have been both a database and a folder of databases. Returns the

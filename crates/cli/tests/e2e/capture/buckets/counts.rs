@@ -202,3 +202,19 @@ fn slots_are_sent_together_and_created_in_order_despite_faults() {
     assert_eq!(bucket.control(json!({}))["slots_out_of_turn"], 0);
     assert_eq!(bucket.violations(), json!([]));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn restore_of_a_directory_downloads_each_wanted_database_once() {
+    const BYTES: u64 = 6 * MB;
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    fs::create_dir(machine.path("data")).unwrap();
+    stock_write(&machine.path("data/small.db"), CREATE);
+    stock_write(&machine.path("data/large.db"), &format!("CREATE TABLE blobs AS SELECT randomblob({BYTES})"));
+    machine.run(&["protect", "URL", "data/", "--", "true"]).ok();
+    for (target, tenths) in [(&["whole/"][..], 10), (&["part/", "--only", "small.db"], 0)] {
+        let made = requests(&bucket, || drop(machine.run(&[&["db", "restore", "URL"], target].concat()).ok()));
+        assert_eq!(made.iter().map(|(.., down)| down).sum::<u64>() * 10 / BYTES, tenths, "{made:?}");
+    }
+}

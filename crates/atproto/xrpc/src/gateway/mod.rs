@@ -283,6 +283,7 @@ impl Gateway {
             .map_err(|error| Error::invalid(error.to_string()))?;
         let (upgrade, accepted) = handshake::accept(head)?;
         let client = peer(head).to_string();
+        let lacks_cursor = cursor.is_none();
         let (node, id, cursor) = match self.subscribe_at_leader(&client, cursor, deadline).await {
             Some((node, Reply::Subscribed { id, cursor })) => (node, id, cursor),
             Some((node, rejection)) => {
@@ -292,7 +293,7 @@ impl Gateway {
             None => return Ok(no_leader(FIREHOSE)),
         };
         let (sender, frames) = mpsc::channel(1);
-        tokio::spawn(Arc::clone(self).pull_frames((node, id), client, cursor, sender));
+        tokio::spawn(Arc::clone(self).pull_frames((node, id), client, cursor, lacks_cursor, sender));
         let gateway = Arc::clone(self);
         tokio::spawn(async move {
             let Ok(io) = upgrade.await else { return };
@@ -307,6 +308,14 @@ impl Gateway {
         Ok(accepted.into_response())
     }
 
+    /// Makes a new leader count a subscriber that has no cursor of its own, and so may be a relay that needs a probe.
+    /// The subscription itself resumes at this node's cursor, so that it misses no event.
+    async fn repeat_join(&self, client: &str, deadline: Instant) {
+        if let Some((node, Reply::Subscribed { id, .. })) = self.subscribe_at_leader(client, None, deadline).await {
+            drop(self.call(node, Call::Close(id)).await);
+        }
+    }
+
     /// Pulls firehose frames from the leader for one socket, and subscribes again after a failure. Ends when the socket
     /// closes or no leader is found.
     async fn pull_frames(
@@ -314,6 +323,7 @@ impl Gateway {
         (mut node, mut id): (u64, u64),
         client: String,
         mut cursor: Option<u64>,
+        mut lacks_cursor: bool,
         sender: mpsc::Sender<Next>,
     ) {
         let mut failures = 0;
@@ -326,6 +336,7 @@ impl Gateway {
                 Ok(Reply::Frames(frames, after)) => {
                     failures = 0;
                     cursor = after.or(cursor);
+                    lacks_cursor = false;
                     Next::Frames(frames.into_iter().map(|Data(frame)| frame).collect())
                 }
                 Ok(Reply::End(Some(Data(frame)))) => {
@@ -335,7 +346,11 @@ impl Gateway {
                 _ => {
                     failures += 1;
                     sleep(RETRY_PAUSE).await;
-                    let subscribed = self.subscribe_at_leader(&client, cursor, Instant::now() + LEADER_WAIT).await;
+                    let deadline = Instant::now() + LEADER_WAIT;
+                    if lacks_cursor {
+                        self.repeat_join(&client, deadline).await;
+                    }
+                    let subscribed = self.subscribe_at_leader(&client, cursor, deadline).await;
                     let Some((leader, Reply::Subscribed { id: next_id, .. })) = subscribed else { return };
                     node = leader;
                     id = next_id;

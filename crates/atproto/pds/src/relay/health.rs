@@ -13,7 +13,7 @@ mod fault;
 mod storage;
 
 pub use fault::Fault;
-pub(super) use storage::inherit_events;
+pub(super) use storage::{inherit_events, is_unchecked_since_restore};
 
 use super::delivery::Finding;
 use super::introduction::Introduction;
@@ -41,7 +41,7 @@ pub enum Check<'a> {
 /// What has happened since startup, which decides what may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Phase {
-    /// Unconfirmed events or a ban were loaded. They are checked once the firehose has a subscriber.
+    /// Unconfirmed events or a ban were loaded. Unless there is a fault, a subscriber prompts their check.
     Unchecked,
     /// There has been no event and no accepted crawl request.
     Quiet,
@@ -95,6 +95,8 @@ struct Wait {
 enum Doubt {
     /// Every event is from an earlier release or a replaced server, which stored no cursors.
     Inherited,
+    /// Events from before the startup are unconfirmed, and at most a subscriber has prompted a check.
+    Unconfirmed,
     /// Its cursor may rest, before a change that lookups do not show.
     Unverifiable,
     /// It reports no cursor, but has given another sign of reading since the last checked event.
@@ -136,6 +138,8 @@ pub struct Health {
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
     phase: Phase,
+    /// Only a subscriber has prompted the checks. It may be a stranger, so they find no fault.
+    is_prompted: bool,
     cursor: Cursor,
     wait: Option<Wait>,
     /// The newest event that has been checked, or that was there at startup.
@@ -166,6 +170,10 @@ impl Health {
                 "has not reported what it has read since this PDS was upgraded or taken over. To find out whether it \
                  reads, run `highwater pds announce --force`",
             ),
+            Verdict::Unknown(Doubt::Unconfirmed) => Some(
+                "has not confirmed the events from before this PDS started. To find out whether it reads, run \
+                 `highwater pds announce --force`",
+            ),
             Verdict::Unknown(Doubt::Unverifiable) => Some(
                 "has not confirmed a change of an account's identity or status. To find out whether it reads, run \
                  `highwater pds announce --force`",
@@ -183,7 +191,19 @@ impl Health {
         self.introduction.is_new() && self.cursor.seq().unwrap_or(0) == 0 && self.last_crawl.is_none()
     }
 
+    /// This server has its own reason for the checks from now on, so they can find a fault.
+    pub fn allow_faults(&mut self) {
+        if self.is_prompted || self.verdict == Verdict::Unknown(Doubt::Unconfirmed) {
+            self.wait = None;
+        }
+        if self.verdict == Verdict::Unknown(Doubt::Unconfirmed) {
+            self.verdict = Verdict::Behind;
+        }
+        self.is_prompted = false;
+    }
+
     fn activate(&mut self) {
+        self.allow_faults();
         self.phase = Phase::Active;
         if matches!(self.verdict, Verdict::Unknown(Doubt::Inherited | Doubt::Unverifiable)) {
             self.verdict = Verdict::Behind;
@@ -209,16 +229,17 @@ impl Health {
         if self.introduction.lacks_cursor() && self.cursor.seq() > Some(0) {
             self.check_at = Some(local.now);
         }
-        if self.phase != Phase::Unchecked {
+        if self.phase != Phase::Unchecked || self.fault().is_some() {
             return;
         }
-        // A startup dials no relay. It need not, because none can recover without subscribing.
+        // A startup dials no relay. A subscriber may be a stranger, so it neither begins nor ends a fault.
         if local.subscribed {
+            self.is_prompted = true;
             self.check_at = self.check_at.or(Some(local.now + SETTLE_MS));
-        } else if matches!(self.verdict, Verdict::Behind | Verdict::Unknown(Doubt::Unreported)) {
+        } else if self.verdict == Verdict::Behind {
             let wait = self.start_waiting(local.now);
             if local.now >= wait.still_since + STALL_MS {
-                self.verdict = Verdict::Unanswered;
+                self.verdict = Verdict::Unknown(Doubt::Unconfirmed);
             }
         }
     }
@@ -239,12 +260,13 @@ impl Health {
 
     /// The operator has asked for a crawl. A private relay refuses that, but may be connected and need only a probe.
     pub fn allow_probes(&mut self, now: u64) {
+        self.allow_faults();
         self.phase = Phase::Active;
         if self.verdict == Verdict::Unknown(Doubt::Unverifiable) {
             self.verdict = Verdict::Behind;
         }
         self.check_at = Some(now + SETTLE_MS);
-        self.introduction.schedule_probes(now);
+        self.introduction.expect_connection(now);
     }
 
     /// Takes a check. `local` must be from after the response, or a relay that keeps up would seem to be ahead.
@@ -267,6 +289,11 @@ impl Health {
             Check::HostNotFound => (None, Some(0)),
             Check::Failed => (None, None),
         };
+        if self.is_prompted && (cursor > Some(local.seq) || status == Some("banned")) {
+            self.last_check = Response::Offline;
+            self.wait = None;
+            return self.enter(Verdict::Unknown(Doubt::Unconfirmed), local.now);
+        }
         self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
         self.last_check = match (cursor, status) {
             (None, _) => Response::NoCursor,
@@ -292,7 +319,8 @@ impl Health {
     }
 
     fn enter(&mut self, verdict: Verdict, now: u64) {
-        self.verdict = verdict;
+        self.verdict =
+            if self.is_prompted && verdict.is_unread() { Verdict::Unknown(Doubt::Unconfirmed) } else { verdict };
         if matches!(verdict, Verdict::Current | Verdict::Unknown(Doubt::Unverifiable)) {
             self.wait = None;
         }
@@ -378,7 +406,9 @@ impl Health {
         let is_due = match self.verdict {
             Verdict::Banned => false,
             Verdict::Asking { since } => now >= since + INQUIRY_MS,
-            verdict if self.needs_only_sample() => verdict.is_unread(),
+            verdict if self.needs_only_sample() => {
+                verdict.is_unread() || verdict == Verdict::Unknown(Doubt::Unconfirmed)
+            }
             _ => {
                 self.phase == Phase::Quiet
                     && matches!(self.cursor, Cursor::MayRest(_))

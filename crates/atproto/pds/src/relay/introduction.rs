@@ -69,6 +69,8 @@ enum Stage {
     New,
     /// It is new, but was ahead. The restore that remedies this announces the `did:plc` accounts in full.
     Ahead,
+    /// The accounts were announced without proof that it was connected.
+    Claimed,
     /// It needs no announcement, and last counted this many accounts.
     Known { accounts: u64 },
 }
@@ -86,7 +88,7 @@ enum Reach {
     No,
     /// It reports that it has read nothing.
     Unproven,
-    /// It has accepted a crawl request, and is active or reports nothing. A relay without cursors can tell no more.
+    /// It has been asked to crawl, and is active or reports nothing. A relay without cursors can tell no more.
     Claimed,
     /// It has a cursor, from which it continues after any interruption.
     Certain,
@@ -99,6 +101,13 @@ struct Unasked {
     has_joined: bool,
     probes: u32,
     probe_from: u64,
+}
+
+/// An announcement on a claim is repeated once if the relay may have connected only afterwards.
+#[derive(Debug, Clone, Copy)]
+struct Repeat {
+    after_joins: u64,
+    until: u64,
 }
 
 /// The announcement of the accounts to one relay.
@@ -114,6 +123,9 @@ pub struct Introduction {
     /// When the relay may have connected after a crawl request. Each time stays until a check from then on.
     expected_at: Vec<u64>,
     unasked: Unasked,
+    repeat: Option<Repeat>,
+    /// Any cursor that it has is from before a restore, so it reads that restore's announcement.
+    reads_restore: bool,
     needs_probe: bool,
     was_asked: bool,
     /// It has served `getHostStatus` since startup, so a later 404 may come from a proxy for a dead relay.
@@ -131,6 +143,7 @@ impl Introduction {
             Some(Entry { word: "inherited", .. }) => None,
             Some(Entry { word: "known", number }) => Some(Stage::Known { accounts: number }),
             Some(Entry { word: "ahead", .. }) => Some(Stage::Ahead),
+            Some(Entry { word: "claimed", .. }) => Some(Stage::Claimed),
             Some(_) => Some(Stage::New),
             None => is_tracked.then_some(Stage::New),
         };
@@ -138,7 +151,17 @@ impl Introduction {
         let wants_check = entry.is_some() && matches!(stage, Some(Stage::New | Stage::Ahead));
         let waiting = state.by_did_order().filter(|row| row.position().is_some() && is_waiting(state, row));
         let active_accounts = crate::boot::live(state).chain(waiting).count() as u64;
-        Self { stage, active_accounts, wants_check, ..Self::default() }
+        let reads_restore = stage == Some(Stage::New) && health::is_unchecked_since_restore(state, url);
+        Self { stage, active_accounts, reads_restore, wants_check, ..Self::default() }
+    }
+
+    /// The relay's last count of accounts, which outlasts a restart.
+    #[must_use]
+    pub fn counted_accounts(&self) -> Option<u64> {
+        match self.stage {
+            Some(Stage::Known { accounts: accounts @ 1.. }) => Some(accounts),
+            _ => None,
+        }
     }
 
     /// Whether the relay has yet to hear of the accounts.
@@ -151,14 +174,9 @@ impl Introduction {
         self.reach == Reach::Unproven
     }
 
-    /// The relay has accepted a crawl request.
+    /// The relay has accepted a crawl request, or refused the operator's as a private relay does.
     pub(super) fn expect_connection(&mut self, now: u64) {
         self.was_asked = true;
-        self.schedule_probes(now);
-    }
-
-    /// They are sent only while the relay knows this host and has read nothing.
-    pub(super) fn schedule_probes(&mut self, now: u64) {
         self.expected_at = PROBE_DELAYS_MS.map(|delay| now + delay).into();
         self.unasked.probe_from = self.unasked.probe_from.max(now + SETTLE_MS);
     }
@@ -166,7 +184,8 @@ impl Introduction {
     /// The accounts that this relay's announcement must cover, if it begins now.
     #[must_use]
     pub fn owed_accounts(&self, state: &State) -> Vec<AccountId> {
-        let mut owed = Vec::from_iter(hosted(state).filter(|row| self.stage != Some(Stage::Ahead) || !row.is_plc()));
+        let has_plc_accounts = self.reads_restore || self.stage == Some(Stage::Ahead);
+        let mut owed = Vec::from_iter(hosted(state).filter(|row| !has_plc_accounts || !row.is_plc()));
         owed.sort_by_key(|row| rank(row));
         owed.into_iter().map(|row| row.id).collect()
     }
@@ -176,6 +195,7 @@ impl Introduction {
         let entry = match self.stage? {
             Stage::New => Entry { word: "new", number: 0 },
             Stage::Ahead => Entry { word: "ahead", number: 0 },
+            Stage::Claimed => Entry { word: "claimed", number: 0 },
             Stage::Known { accounts } => Entry { word: "known", number: accounts },
         };
         stored::change(state, Stage::name(url), entry)
@@ -187,6 +207,7 @@ impl Introduction {
         self.wants_check |= joins > self.joins_seen;
         self.unasked.has_joined |= joins > self.joins_seen;
         self.joins_seen = joins;
+        self.reads_restore &= joins == 0;
         self.wants_check && local.subscribed && local.now >= self.check_from
     }
 
@@ -201,10 +222,11 @@ impl Introduction {
             Check::HostNotFound => (None, Some(0), None),
             Check::Reported(report) => (report.status.as_deref(), report.seq, report.accounts),
         };
+        self.repeat = self.repeat.filter(|repeat| local.now < repeat.until);
         self.wants_check = false;
         self.check_from = local.now + SETTLE_MS;
         if status.is_none() && cursor.is_none() {
-            // The relay lacks the method, so its acceptance of a crawl request is the only evidence.
+            // The relay lacks the method, so its response to a crawl request is the only evidence.
             let is_expected = self.expected_at.first().is_some_and(|at| local.now >= *at);
             if is_expected && self.was_asked && local.subscribed && !self.has_reported {
                 self.reach = Reach::Claimed;
@@ -212,8 +234,11 @@ impl Introduction {
             return;
         }
         self.has_reported = true;
+        self.reads_restore &= cursor > Some(0) && count >= Some(self.active_accounts);
         self.stage = Some(match self.stage {
-            None | Some(Stage::New) if cursor > Some(local.seq) => Stage::Ahead,
+            None | Some(Stage::New | Stage::Claimed) if cursor > Some(local.seq) => Stage::Ahead,
+            // Its count proves nothing, because a commit adds an account without its identity.
+            Some(Stage::Claimed) if cursor.is_some() => Stage::New,
             Some(Stage::Ahead) if cursor == Some(0) => Stage::New,
             None if cursor > Some(0) && count.is_none_or(|count| count >= self.active_accounts) => {
                 Stage::Known { accounts: count.unwrap_or(0) }
@@ -253,12 +278,18 @@ impl Introduction {
 
     /// Whether to announce the accounts now. Store [`Self::unstored`] only afterwards, so that a crash repeats them.
     pub(super) fn begin(&mut self, joins: u64) -> bool {
-        let is_reached = self.reach == Reach::Certain || self.reach == Reach::Claimed && joins > 0;
-        let is_due = is_reached && matches!(self.stage, Some(Stage::New | Stage::Ahead));
-        if is_due {
-            self.stage = Some(Stage::Known { accounts: 0 });
+        match (self.stage, self.reach) {
+            (Some(Stage::New | Stage::Ahead), Reach::Certain) => self.stage = Some(Stage::Known { accounts: 0 }),
+            (Some(Stage::New | Stage::Ahead), Reach::Claimed) if joins > 0 => {
+                self.stage = Some(Stage::Claimed);
+                self.repeat = Some(Repeat { after_joins: joins, until: self.check_from + DIAL_MS });
+            }
+            (Some(Stage::Claimed), Reach::Claimed) if self.repeat.is_some_and(|repeat| joins > repeat.after_joins) => {
+                self.repeat = None;
+            }
+            _ => return false,
         }
-        is_due
+        true
     }
 
     /// Whether to send a probe now, because the relay may be connected and has no cursor.
@@ -408,11 +439,58 @@ mod tests {
     #[test]
     fn relay_without_the_method_is_told_once_after_a_crawl_request() {
         let mut introduction = Introduction::load(&pds(true), URL);
-        for (second, joins, is_announced) in [(0, 1, false), (4, 1, false), (5, 0, false), (9, 1, true), (60, 2, false)]
+        for (second, joins, is_announced) in
+            [(0, 1, false), (4, 1, false), (5, 0, false), (9, 1, true), (60, 1, false), (300, 2, false)]
         {
             introduction.checked(at(second), Check::Reported(&Report::default()));
             assert_eq!(introduction.begin(joins), is_announced, "{second}");
             introduction.expect_connection(0);
+        }
+    }
+
+    /// Regression: another relay's subscription used up the announcement before this one had connected.
+    #[test]
+    fn announcement_on_a_claim_is_not_final() {
+        let mut state = pds(true);
+        let mut introduction = Introduction::load(&state, URL);
+        introduction.expect_connection(0);
+        for (second, joins, is_announced) in [(5, 1, true), (10, 1, false), (30, 2, true), (40, 3, false)] {
+            introduction.checked(at(second), Check::Reported(&Report::default()));
+            assert_eq!(introduction.begin(joins), is_announced, "{second}");
+        }
+        let value = introduction.unstored(&state, URL).unwrap();
+        let line = format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
+        assert_eq!(line, include_str!("../../golden/relay-claimed-1.txt"));
+        let mut introduction = restart(&mut state, &introduction);
+        assert_eq!([0, 5].map(|second| check(&mut introduction, second, 10, 0)), [true, false]);
+    }
+
+    #[test]
+    fn private_relay_without_the_method_is_told_at_the_operators_request() {
+        let mut health = health::Health::load(&pds(true), URL);
+        health.allow_probes(0);
+        health.checked(at(5), 10, Check::Reported(&Report::default()));
+        assert!(health.take_introduction(1));
+    }
+
+    #[test]
+    fn count_of_accounts_outlasts_a_restart() {
+        let introduction = Introduction { stage: Some(Stage::Known { accounts: 101 }), ..Introduction::default() };
+        assert_eq!(restart(&mut pds(true), &introduction).counted_accounts(), Some(101));
+    }
+
+    #[test]
+    fn restore_covers_only_a_relay_that_kept_its_cursor() {
+        for (joins, cursor, count, is_covered) in
+            [(0, 9, 3, true), (1, 9, 3, false), (0, 0, 3, false), (0, 9, 2, false)]
+        {
+            let mut state = pds(true);
+            state.poke_pending = true;
+            let mut introduction = Introduction { active_accounts: 3, ..Introduction::load(&state, URL) };
+            introduction.tick(at(0), joins);
+            introduction
+                .checked(at(0), Check::Reported(&Report { status: None, seq: Some(cursor), accounts: Some(count) }));
+            assert_eq!(introduction.reads_restore, is_covered);
         }
     }
 

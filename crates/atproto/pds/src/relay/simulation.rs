@@ -71,6 +71,12 @@ impl World {
         Local { now: self.second * 1_000, seq: self.state.sequence.durable, subscribed }
     }
 
+    /// Whether the status has a fault, or the notice that replaces a new one after an idle startup.
+    fn is_reported(&self) -> bool {
+        let is_unconfirmed = self.health.notice().is_some_and(|notice| notice.contains("before this PDS started"));
+        self.health.fault().is_some() || self.is_idle && is_unconfirmed
+    }
+
     fn send(&mut self, account: u64, is_announcement: bool) {
         self.is_idle = false;
         self.events.push((account, is_announcement));
@@ -141,9 +147,11 @@ impl World {
             _ if !relay.knows_host => (Check::HostNotFound, Some(&empty)),
             _ => (Check::Reported(&full), Some(&full)),
         };
-        let fault = self.health.fault();
         self.health.tick(local, local.seq);
         let is_scheduled = self.monitor.tick(local);
+        if is_scheduled {
+            self.health.allow_faults();
+        }
         let is_introduction_due = self.health.introduction().tick(local, self.joins);
         if is_scheduled || self.health.is_check_due(local.now) {
             self.requests += 1;
@@ -160,7 +168,7 @@ impl World {
         } else if is_introduction_due {
             self.requests += 1;
             self.health.introduction().checked(local, check);
-        } else if self.health.fault() == fault {
+        } else {
             return;
         }
         if self.health.take_introduction(self.joins) {
@@ -235,7 +243,7 @@ impl World {
         }
     }
 
-    /// Writes during an outage, which must become a fault. The advised command must then deliver every account.
+    /// Writes during an outage, which the status must report. The advised command must then deliver every account.
     fn round(&mut self, random: &mut SplitMix) {
         use Condition::{CutOff, Down, Removed, Throttled, Up};
         if random.below(3) == 0 {
@@ -252,7 +260,7 @@ impl World {
         self.run(random.below(13), random);
         self.disturb(random);
         self.run(70, random);
-        assert!(condition == Up || self.health.fault().is_some(), "seed {}: {condition:?} is healthy", self.seed);
+        assert!(condition == Up || self.is_reported(), "seed {}: {condition:?} is healthy", self.seed);
         self.disturb(random);
         self.relay.condition = Up;
         self.run(130, random);
@@ -262,8 +270,9 @@ impl World {
         }
         let cursor = self.relay.cursor;
         self.run(10, random);
-        if self.health.fault().is_some() {
-            assert_eq!(cursor, 0, "seed {}: a relay that reads has a fault", self.seed);
+        if self.is_reported() {
+            let is_stored_fault = self.is_idle && self.health.fault().is_some();
+            assert!(cursor == 0 || is_stored_fault, "seed {}: a relay that reads has a fault", self.seed);
             self.request_crawl();
             self.run(130, random);
         }
@@ -288,7 +297,8 @@ fn cursors_of_strangers_change_neither_the_sequence_nor_the_verdict() {
         world.strangers_send_cursors = true;
         world.disturb(&mut random);
         world.run(130, &mut random);
-        assert_eq!((world.events.len(), world.health.fault()), (1, Some(Fault::Unread)), "seed {seed}");
+        assert_eq!((world.events.len(), world.health.fault()), (1, None), "seed {seed}");
+        assert!(world.is_reported(), "seed {seed}");
         world.request_crawl();
         world.run(270, &mut random);
         world.disturb(&mut random);
@@ -303,7 +313,7 @@ fn strangers_without_cursors_neither_end_a_fault_nor_use_up_the_announcement() {
         let (mut world, mut random) = with_new_relay(seed, Condition::CutOff);
         world.disturb(&mut random);
         world.run(130, &mut random);
-        assert_eq!((world.health.fault(), world.relay.announcements), (Some(Fault::Unread), 0), "seed {seed}");
+        assert_eq!((world.is_reported(), world.relay.announcements), (true, 0), "seed {seed}");
         world.relay.condition = Condition::Up;
         world.run(400, &mut random);
         assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS), "seed {seed}");
@@ -316,7 +326,7 @@ fn event_just_before_a_restart_must_be_confirmed() {
     world.send(0, false);
     world.restart();
     world.run(70, &mut random);
-    assert_eq!((world.health.fault().is_some(), world.requests, world.events.len()), (true, 0, 2));
+    assert_eq!((world.is_reported(), world.requests, world.events.len()), (true, 0, 2));
     assert!(world.health.awaits_first_crawl());
     world.request_crawl();
     assert!(!world.health.awaits_first_crawl());
@@ -390,7 +400,7 @@ fn restart_tells_a_resting_cursor_from_a_stall_without_an_event() {
             for _ in 0..2 {
                 world.restart();
                 world.run(70, &mut random);
-                assert_eq!((world.health.fault().is_some(), world.events.len()), (is_fault, events), "seed {seed}");
+                assert_eq!((world.is_reported(), world.events.len()), (is_fault, events), "seed {seed}");
             }
             world.request_crawl();
             world.run(130, &mut random);
@@ -430,11 +440,11 @@ fn startup_without_a_stored_cursor_finds_only_real_faults() {
             }
             world.restart();
             world.run(70, &mut random);
-            assert_eq!((world.health.fault().is_some(), world.events.len()), (is_fault, events), "{condition:?}");
+            assert_eq!((world.is_reported(), world.events.len()), (is_fault, events), "{condition:?}");
             let requests = world.requests;
             world.restart();
             world.run(70, &mut random);
-            assert_eq!(world.health.fault().is_some(), is_fault, "{condition:?}");
+            assert_eq!(world.is_reported(), is_fault, "{condition:?}");
             assert!(condition == Throttled || world.requests == requests, "{condition:?} is dialed again");
         }
     }
@@ -464,7 +474,7 @@ fn absent_relay_is_a_notice_from_an_upgrade_until_a_write() {
             world.send(0, false);
             world.restart();
             world.run(70, &mut random);
-            assert_eq!((world.health.fault(), world.health.notice()), (Some(Fault::Unread), None));
+            assert_eq!((world.health.fault(), world.is_reported()), (None, true));
         }
     }
 }
@@ -503,6 +513,7 @@ fn dead_relay_is_a_fault_at_the_same_time_with_and_without_a_stranger() {
                 });
                 world.restart();
                 world.relay.condition = before;
+                world.send(0, false);
                 world.run(70, &mut random);
                 assert_eq!(world.health.fault(), None, "{before:?} again after {after:?}");
                 found
@@ -524,5 +535,26 @@ fn relay_without_cursors_gets_few_requests_from_a_busy_pds() {
             world.run(1, &mut random);
         }
         assert!(world.requests < 5 * 60, "{condition:?}: {} in an hour", world.requests);
+    }
+}
+
+/// Regression: a minute without a subscriber after a startup was a fault, which a stranger's subscription ended.
+#[test]
+fn subscription_with_a_cursor_neither_begins_nor_ends_a_fault() {
+    use Condition::{Down, GaveUp, Removed, Throttled, Up};
+    for (before, seconds, fault) in [(Up, 1, None), (Down, 1, None), (Down, 130, Some(Fault::Unread))] {
+        for after in [Up, Throttled, GaveUp, Down, Removed] {
+            let (mut world, mut random) = with_reading_relay(0, 130);
+            world.relay.condition = before;
+            world.send(0, false);
+            world.run(seconds, &mut random);
+            world.relay.condition = after;
+            world.restart();
+            for second in 0..400 {
+                world.has_stranger = second > 100;
+                world.run(1, &mut random);
+                assert_eq!(world.health.fault(), fault, "{before:?}, then {after:?}");
+            }
+        }
     }
 }

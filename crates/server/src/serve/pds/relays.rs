@@ -165,13 +165,14 @@ impl Relays {
         let local = self.local(context.subscribers() > 0);
         let newest = self.host.state(|state| state.sequence.durable);
         let mut state = relay.lock_state();
-        let fault = state.health.fault();
         // No relay is meant to read a rehearsal.
         if rehearsal::check().is_ok() {
             state.health.tick(local, newest);
         }
-        let has_new_fault = state.health.fault() != fault;
         let is_scheduled = state.monitor.tick(local);
+        if is_scheduled {
+            state.health.allow_faults();
+        }
         let is_health_due = state.health.is_check_due(local.now);
         let is_introduction_due = state.health.introduction().tick(local, joins);
         drop(state);
@@ -186,7 +187,7 @@ impl Relays {
             let response = self.host_status(relay);
             let afterwards = self.local(local.subscribed);
             relay.lock_state().health.introduction().checked(afterwards, response.check());
-        } else if !has_new_fault {
+        } else {
             return;
         }
         let pending = relay.lock_state().health.introduction().clone();
@@ -535,12 +536,13 @@ impl Announcer for Relays {
         let describe = |relay: &Relay| {
             let absent = self.host.status().subscribers.is_empty().then(|| "not connected".to_owned());
             let fault = self.describe_fault(relay);
-            let state = relay.lock_state();
+            let mut state = relay.lock_state();
+            let stored_accounts = state.health.introduction().counted_accounts();
             let failure = state.outcome.as_ref().and_then(|last| last.message.clone());
             pds_status::Relay {
                 url: relay.url.clone(),
                 status: state.report.status.clone(),
-                accounts: state.report.accounts,
+                accounts: state.report.accounts.or(stored_accounts),
                 seq: state.report.seq,
                 checked_ms: state.checked_ms,
                 asked_ms: state.accepted_ms,

@@ -26,6 +26,11 @@ pub(crate) fn inherit_events(state: &State, url: &str) -> Option<ServerValue> {
     stored::change(state, cursor_name(url), entry).filter(|_| entry.number > 0 && stored_cursor(state, url).is_none())
 }
 
+/// A restore deletes the stored cursor, and any check stores one.
+pub(crate) fn is_unchecked_since_restore(state: &State, url: &str) -> bool {
+    state.poke_pending && stored_cursor(state, url).is_none()
+}
+
 fn stored_ahead(state: &State, url: &str) -> Option<u64> {
     std::str::from_utf8(state.values.get(&ahead_name(url), state.newest)?).ok()?.parse().ok()
 }
@@ -89,7 +94,9 @@ impl Health {
             }
             Verdict::Unknown(Doubt::Unreported) => ("unreported", self.newest),
             Verdict::Current => (reading, self.newest),
-            Verdict::Behind | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unverifiable) => (reading, known),
+            Verdict::Behind | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unverifiable | Doubt::Unconfirmed) => {
+                (reading, known)
+            }
         };
         let cursor = stored::change(state, cursor_name(url), Entry { word, number });
         [self.unstored(state, url), cursor, self.introduction.unstored(state, url)].into_iter().flatten().collect()

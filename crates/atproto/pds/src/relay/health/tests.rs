@@ -97,7 +97,8 @@ fn cursors_match_the_golden_file_and_outlast_a_restart() {
         for second in [0, 60] {
             loaded.tick(Local { subscribed: false, ..at(second) }, 0);
         }
-        assert!(loaded.fault().is_some() && !loaded.is_check_due(u64::MAX));
+        assert_eq!((loaded.fault(), loaded.notice().is_some()), (fault, fault.is_none()));
+        assert!(!loaded.is_check_due(u64::MAX));
     }
     assert_eq!(lines.concat(), include_str!("../../../golden/relay-cursors-1.txt"));
 }
@@ -213,12 +214,12 @@ fn live_relay_without_a_cursor_is_a_notice() {
     }
 }
 
-/// Regression: the check that a stranger prompted took the first cursor for progress.
+/// Regression: a check took the first cursor for progress.
 #[test]
 fn first_cursor_that_is_behind_ends_no_fault() {
     let mut health = restart(&Health::default());
     for second in [0, 60] {
-        health.tick(Local { subscribed: false, ..at(second) }, 10);
+        health.checked(at(second), 10, Check::Failed);
     }
     assert_eq!(check(&mut health, 70, "active", Some(4)), Some(Fault::Unread));
 }

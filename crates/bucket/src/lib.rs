@@ -39,7 +39,7 @@ mod tests;
 
 pub use buckets::{Buckets, Settings};
 pub use error::Error;
-pub use highwater_objects::{Condition, Fault, Listed, Object, Objects, Pending, Store};
+pub use highwater_objects::{Condition, Fault, Listed, Object, Objects, Pending, Scheme, Store};
 pub use protocol::Found;
 #[doc(hidden)]
 pub use standalone::Standalone;

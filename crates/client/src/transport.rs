@@ -1,10 +1,9 @@
 //! A TCP transport that times out when there is no progress, regardless of total time.
 
-use crate::exchange::PROGRESS_TIMEOUT;
 use crate::failover::split_origin;
 use crate::message::Failure;
 use crate::mistake::Mistake;
-use crate::trickle::Trickle;
+use crate::trickle::{TRICKLE_TIMEOUT, Trickle};
 use std::cell::Cell;
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -296,7 +295,7 @@ impl Transport for ProgressTransport {
     fn await_input(&mut self, _: NextTimeout) -> Result<bool, Error> {
         self.write_output(0)?;
         if self.trickle.is_overdue(Instant::now()) {
-            return Err(no_progress("the response trickled", PROGRESS_TIMEOUT));
+            return Err(no_progress("the response trickled", TRICKLE_TIMEOUT));
         }
         let mut progressed = Instant::now();
         let mut unsent = unsent_bytes(&self.stream);

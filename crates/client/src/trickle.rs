@@ -1,8 +1,9 @@
 //! Notices a response that never falls silent and never finishes. A proxy can keep one open with a space now and then.
 
-use crate::exchange::PROGRESS_TIMEOUT;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
+/// How long a response may bring fewer than [`PROGRESS_BYTES`].
+pub(crate) const TRICKLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Fewer bytes are no progress.
 const PROGRESS_BYTES: usize = 256;
 /// The messages of TLS can precede the response to a long poll by any time.
@@ -28,7 +29,7 @@ impl Trickle {
     }
 
     pub fn is_overdue(&self, now: Instant) -> bool {
-        self.since.is_some_and(|since| now >= since + PROGRESS_TIMEOUT)
+        self.since.is_some_and(|since| now >= since + TRICKLE_TIMEOUT)
     }
 }
 
@@ -42,7 +43,7 @@ mod tests {
             let (mut trickle, mut now) = (Trickle::default(), Instant::now());
             for _ in 0..reads {
                 trickle.record(bytes, now);
-                now += PROGRESS_TIMEOUT / 2;
+                now += TRICKLE_TIMEOUT / 2;
             }
             assert_eq!(trickle.is_overdue(now), expected, "{reads} reads of {bytes}");
         }

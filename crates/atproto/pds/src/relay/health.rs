@@ -13,7 +13,6 @@ mod fault;
 mod storage;
 
 pub use fault::Fault;
-pub(super) use storage::{inherit_events, is_unchecked_since_restore};
 
 use super::delivery::Finding;
 use super::introduction::Introduction;

@@ -6,7 +6,8 @@
 //! One also follows a subscription without a cursor, if the relay itself then reports that it knows this host and has
 //! read nothing. The subscriber may still be a stranger, so those probes back off.
 
-use super::health::{self, Check};
+use super::cursors;
+use super::health::Check;
 use super::stored::{self, Entry};
 use super::{BUSY_MS, CRAWL_MS, DIAL_MS, Local, SETTLE_MS};
 use crate::account::{Account, AccountId, Position};
@@ -34,7 +35,7 @@ pub fn start_tracking(state: &State, urls: &[String], has_sent: bool) -> Vec<Ser
     for url in urls.iter().filter(|url| Introduction::load(state, url).stage.is_none()) {
         values.extend(stored::change(state, Stage::name(url), Entry { word: "inherited", number: 0 }));
         if !has_sent {
-            values.extend(health::inherit_events(state, url));
+            values.extend(cursors::inherit_events(state, url));
         }
     }
     values
@@ -151,7 +152,7 @@ impl Introduction {
         let wants_check = entry.is_some() && matches!(stage, Some(Stage::New | Stage::Ahead));
         let waiting = state.by_did_order().filter(|row| row.position().is_some() && is_waiting(state, row));
         let active_accounts = crate::boot::live(state).chain(waiting).count() as u64;
-        let reads_restore = stage == Some(Stage::New) && health::is_unchecked_since_restore(state, url);
+        let reads_restore = stage == Some(Stage::New) && cursors::is_unchecked_since_restore(state, url);
         Self { stage, active_accounts, reads_restore, wants_check, ..Self::default() }
     }
 
@@ -310,6 +311,7 @@ impl Introduction {
 mod tests {
     use super::*;
     use crate::relay::Report;
+    use crate::relay::health::Health;
     use crate::sequence::Seq;
 
     const URL: &str = "https://relay.test";
@@ -365,7 +367,7 @@ mod tests {
     fn relay_that_is_added_after_an_upgrade_is_new() {
         let (state, url) = (pds(false), "https://later.test");
         assert!(check(&mut Introduction::load(&state, url), 0, 10, 1));
-        assert_eq!(health::Health::load(&state, url).notice(), None);
+        assert_eq!(Health::load(&state, url).notice(), None);
     }
 
     #[test]
@@ -467,7 +469,7 @@ mod tests {
 
     #[test]
     fn private_relay_without_the_method_is_told_at_the_operators_request() {
-        let mut health = health::Health::load(&pds(true), URL);
+        let mut health = Health::load(&pds(true), URL);
         health.allow_probes(0);
         health.checked(at(5), 10, Check::Reported(&Report::default()));
         assert!(health.take_introduction(1));

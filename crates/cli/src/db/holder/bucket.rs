@@ -6,7 +6,7 @@ use crate::exit::{self, Status};
 use crate::stream_requests::{fetch_head, into_result, open};
 use anyhow::Result;
 use highwater_api::databases::{Contents, Database};
-use highwater_bucket::{Buckets, Error, Fault};
+use highwater_bucket::{Buckets, Error, Fault, Scheme};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{From, Nodes, Read};
 use highwater_parallel::Jobs;
@@ -40,7 +40,8 @@ impl Holder for InBucket<'_> {
         let Self { url, buckets } = self;
         let read = buckets.check_key(url);
         // A directory's probe would write into a bare mount point.
-        let written = if read.is_ok() && !url.starts_with("file://") { buckets.probe(url) } else { read.clone() };
+        let written =
+            if read.is_ok() && Scheme::of(url) != Some(Scheme::File) { buckets.probe(url) } else { read.clone() };
         if let Err(Error::Request(Fault::Denied(why))) = written {
             return Ok(Err(why));
         }

@@ -1,6 +1,7 @@
 //! Stores the verdict on a relay, so that it outlasts a restart or a change of leader.
 
 use super::{Cursor, Doubt, Health, Phase, Verdict};
+use crate::relay::cursors::{cursor_name, stored_cursor};
 use crate::relay::introduction::Introduction;
 use crate::relay::stored::{self, Entry};
 use crate::state::State;
@@ -9,26 +10,6 @@ use crate::values::{SINGLE_USE, ServerValue};
 /// A restore deletes the value, and is the remedy: it announces every account above the relay's cursor.
 fn ahead_name(url: &str) -> String {
     format!("{SINGLE_USE}relay.{url}")
-}
-
-fn cursor_name(url: &str) -> String {
-    format!("{SINGLE_USE}relay-cursor.{url}")
-}
-
-fn stored_cursor<'a>(state: &'a State, url: &str) -> Option<Entry<'a>> {
-    let earlier_name = format!("{SINGLE_USE}relay-stall.{url}");
-    stored::read(state, &cursor_name(url)).or_else(|| stored::read(state, &earlier_name))
-}
-
-/// Records that every event so far is from an earlier release or a replaced server.
-pub(crate) fn inherit_events(state: &State, url: &str) -> Option<ServerValue> {
-    let entry = Entry { word: "inherited", number: state.sequence.durable };
-    stored::change(state, cursor_name(url), entry).filter(|_| entry.number > 0 && stored_cursor(state, url).is_none())
-}
-
-/// A restore deletes the stored cursor, and any check stores one.
-pub(crate) fn is_unchecked_since_restore(state: &State, url: &str) -> bool {
-    state.poke_pending && stored_cursor(state, url).is_none()
 }
 
 fn stored_ahead(state: &State, url: &str) -> Option<u64> {

@@ -180,13 +180,18 @@ pub fn directory(
             eprintln!("highwater: warning: {name} no longer has that time, so its oldest state is restored");
             newer += 1;
         }
+        let new_folders = Vec::from_iter(file.ancestors().skip(1).take_while(|folder| !folder.exists()));
         let restored = restore_one(name, &file, oldest.map_or(mode, RestoreMode::Commit));
         if restored.is_err() && database.contents.is_none() {
             holder.describe(std::slice::from_mut(entry));
         }
         let (name, database) = &*entry;
         match restored {
-            Err(_) if !existed(database, at) => leave_out(name),
+            Err(_) if !existed(database, at) => {
+                leave_out(name);
+                // It fails unless the folder is empty.
+                drop(new_folders.into_iter().try_for_each(std::fs::remove_dir));
+            }
             Ok(commit) if json => results.push(json!({ "path": file, "commit": commit })),
             Ok(commit) => println!("{} holds commit {commit}", file.display()),
             Err(error) => {

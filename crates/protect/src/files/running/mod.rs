@@ -68,10 +68,6 @@ impl Running {
     }
 
     pub fn start(&self, opening: Opening, members: Arc<dyn Members>, retention: Option<Retention>) -> Result<()> {
-        let shared = self.shared.clone();
-        let syncer =
-            Builder::new().name("syncing".into()).spawn(move || syncing::run(&shared)).map_err(Error::no_thread)?;
-        self.shared.syncer.get_or_init(|| syncer.thread().clone());
         let (shared, result, databases) = (self.shared.clone(), self.result.clone(), members.clone());
         let cut = move || {
             shared.barrier.cutter.get_or_init(std::thread::current);
@@ -87,6 +83,11 @@ impl Running {
         };
         let cutter = Builder::new().name("cuts".into()).spawn(cut).map_err(Error::no_thread)?;
         self.barrier().cutter.get_or_init(|| cutter.thread().clone());
+        // The barrier counts as ended until it has that thread, so the others must start after it.
+        let shared = self.shared.clone();
+        let syncer =
+            Builder::new().name("syncing".into()).spawn(move || syncing::run(&shared)).map_err(Error::no_thread)?;
+        self.shared.syncer.get_or_init(|| syncer.thread().clone());
         let shared = self.shared.clone();
         Builder::new()
             .name("file status".into())

@@ -387,7 +387,7 @@ impl Health {
         }
     }
 
-    /// A claim proves nothing, so the relay's own report of a stall refutes it, as does a firehose that nobody reads.
+    /// A claim proves nothing, so the relay's own report of a stall refutes it, as does a firehose without readers.
     fn accepts_claim(&self, local: Local) -> bool {
         local.subscribed && !matches!(self.verdict, Verdict::Stalled | Verdict::Lagging)
     }

@@ -478,7 +478,8 @@ impl Topology {
         let address = &node.peer_address;
         if let Some((other, _)) = self.members().find(|(other, known)| *other != id && known.peer_address == *address) {
             return Err(Rejection::Conflict(format!(
-                "node {other} already has the peer address {address}. Choose another, or run `highwater cluster replace {other}`"
+                "node {other} already has the peer address {address}. Choose another, or run `highwater cluster \
+                 replace {other} --url MEMBER_URL --data DIR --peer-address {address}`"
             )));
         }
         self.nodes.insert(id, node);

@@ -115,7 +115,7 @@ kinds! {
     REHEARSAL = Kind::new("rehearsal", Notice, "highwater restore --help");
     SEND_LIMIT_NEAR = Kind::new("send_limit_near", Notice, "highwater queue list").reported();
     DEAD_LETTERS = Kind::new("dead_letters", Notice, "highwater queue list").reported();
-    ZONE_RISK = Kind::new("zone_risk", Notice, "highwater cluster join --zone NEW_ZONE");
+    ZONE_RISK = Kind::new("zone_risk", Notice, "highwater cluster join --zone NEW_ZONE --url MEMBER_URL --data DIR --peer-address ADDRESS");
     WITNESS_NEEDED = Kind::new("witness_needed", Notice, ADD_WITNESS);
     SINGLE_COPY = Kind::new("single_copy", Notice, "highwater queue move --help");
 }

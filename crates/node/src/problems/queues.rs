@@ -36,7 +36,7 @@ pub(super) fn add_trouble(account: &str, trouble: &Trouble, list: &mut List) {
             "the {queue} has let {count} messages expire without succeeding, the last within a day. Start or add \
              workers, redrive dead letters sooner, or raise retentionSeconds"
         );
-        let command = for_account(&format!("highwater queue stats {name}"), account);
+        let command = for_account(&format!("highwater queue show {name}"), account);
         list.add_with_command(&kind::MESSAGES_EXPIRED, queue, message, command);
     }
 }

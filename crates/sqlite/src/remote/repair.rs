@@ -135,8 +135,9 @@ pub(crate) fn adopt_changes(
             Code::CommitsMissing,
             format!(
                 "the application did not close the database, so the file may lack commits {} to {last}. With --force it is \
-             adopted anyway, and `highwater db restore --commit {last}` recovers them to another file",
-                meta.checkpoint.lsn + 1
+             adopted anyway, and `highwater db restore {} FILE --commit {last}` recovers them to another file",
+                meta.checkpoint.lsn + 1,
+                meta.binding.url
             ),
         ));
     }

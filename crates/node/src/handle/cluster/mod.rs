@@ -220,7 +220,7 @@ impl Handle {
             None => Ok(()),
             Some(loss) => conflict(format!(
                 "node {id} has this peer address, and data that other nodes lack. {} Start it, or run `highwater \
-                 cluster replace {id}` if its disk is lost",
+                 cluster replace {id} --url MEMBER_URL --data DIR --peer-address ADDRESS` if its disk is lost",
                 loss.message
             )),
         }

@@ -184,6 +184,13 @@ impl Buckets {
         self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.search().await)
     }
 
+    /// Like [`Self::search`], but a stream with another key is a result, whose content type is that error.
+    /// # Errors
+    /// A request failed.
+    pub fn search_across_keys(&self, url: &str) -> Result<Vec<Found>> {
+        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.search_across_keys().await)
+    }
+
     /// Removes the objects of deleted streams at and below a URL.
     /// # Errors
     /// As [`Self::search`].

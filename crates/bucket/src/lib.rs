@@ -40,6 +40,7 @@ mod tests;
 pub use buckets::{Buckets, Settings};
 pub use error::Error;
 pub use highwater_objects::{Condition, Fault, Listed, Object, Objects, Pending, Scheme, Store};
+pub use meter::uploaded_bytes;
 pub use protocol::Found;
 #[doc(hidden)]
 pub use standalone::Standalone;

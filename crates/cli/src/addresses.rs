@@ -13,7 +13,7 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
 const STREAM_ROOT: &str = "/v1/stream/";
-const DEFAULT_SERVER: &str = "http://127.0.0.1:4437";
+pub(crate) const DEFAULT_SERVER: &str = "http://127.0.0.1:4437";
 const SERVER: &str = "server_url";
 
 /// The groups whose commands take stream URLs.
@@ -23,7 +23,9 @@ const SERVER_COMMANDS: [&str; 3] = ["health", "db list", "pds follow"];
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum Swapped {
-    #[error("this looks like a file. Check the order of the arguments, or give the stream's whole URL")]
+    #[error(
+        "this looks like a file. A local folder as the bucket is file:///ABSOLUTE/PATH. Check the order of the arguments, or give the stream's whole URL"
+    )]
     FileForStream,
     #[error("this is a URL, but a file belongs here. Check the order of the arguments")]
     UrlForFile,
@@ -133,10 +135,9 @@ fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, Swapped
         return Ok(format!("{server}{text}"));
     }
     let first = text.split('/').next().unwrap_or_default();
-    let has_port = first.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     // With one slash missing, a URL would pass for a path, and its password be sent as one.
     let has_password = first.ends_with(':') && highwater_client::redact::credentials(&text).is_some();
-    if text.is_empty() || has_port || has_password || text.contains("://") || text.contains(STREAM_ROOT) {
+    if text.is_empty() || has_port(&text) || has_password || text.contains("://") || text.contains(STREAM_ROOT) {
         // The command checks it, and says what is wrong.
         return Ok(text);
     }
@@ -144,6 +145,18 @@ fn stream(text: &str, server: &str, beside_file: bool) -> Result<String, Swapped
         return Err(Swapped::FileForStream);
     }
     Ok(stream_url(&text, server))
+}
+
+/// Whether it begins as `example.com:4437` does.
+pub(crate) fn has_port(text: &str) -> bool {
+    let first = text.split('/').next().unwrap_or_default();
+    first.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+}
+
+/// Whether it is an HTTP address that names no stream.
+pub(crate) fn is_server(text: &str) -> bool {
+    let url = values::url(text);
+    (url.starts_with("http://") || url.starts_with("https://")) && !url.contains(STREAM_ROOT)
 }
 
 /// The URL of the stream at a path.

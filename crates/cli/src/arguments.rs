@@ -9,7 +9,7 @@ use crate::nodes::WithNodes;
 use crate::offsite::arguments::{KeyArguments, PointArguments};
 use crate::pds::arguments::PdsCommand;
 use crate::queue::arguments::{Connection, QueueCommand, SpoolCommand};
-use crate::{addresses, config, confirm, help, values};
+use crate::{addresses, config, confirm, help, values, verbs};
 use clap::{Arg, ArgMatches, Args, Command, CommandFactory as _, FromArgMatches, Parser, Subcommand};
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -19,13 +19,13 @@ const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILD_COMMI
 
 /// The whole command line, with what all commands share.
 pub fn command() -> Command {
-    extend(Arguments::command())
+    extend(verbs::add_flags(Arguments::command()))
 }
 
 /// As [`command`], for a command line that starts with `first_word`. If that names a tool, the other tools are left
 /// empty: preparing their arguments would take most of a short command's time.
 pub fn command_for(first_word: &OsStr) -> Command {
-    let whole = Arguments::command();
+    let whole = verbs::add_flags(Arguments::command());
     let Some(wanted) = whole.find_subcommand(first_word).map(|tool| tool.get_name().to_owned()) else {
         return extend(whole);
     };
@@ -89,10 +89,15 @@ pub enum Tool {
         #[arg(long)]
         json: bool,
     },
-    /// Show a server's state and its problems; exit with status 5 if it has any
+    /// List what is stored for a directory, with sizes and a total
+    Ls(WithBucket<crate::db::ls::Arguments>),
+    /// Show whether a database or a directory is protected, or a server's state and its problems
+    ///
+    /// With a path, or the URL of a database or directory, this is `highwater db status`. Otherwise it asks a server, and
+    /// exits with status 5 if that has a problem.
     Status {
-        /// Server URL, in place of --url
-        #[arg(value_name = "URL")]
+        /// Database file, directory, the URL of either, or a server's URL [default: the server of --url]
+        #[arg(value_name = "PATH_OR_URL")]
         server: Option<String>,
         #[command(flatten)]
         target: Target,
@@ -101,7 +106,7 @@ pub enum Tool {
     Stream(WithNodes<StreamCommand>),
     /// Manage subscriptions, which notify a webhook or workers of new stream data
     Subscription(WithNodes<crate::subscription::Command>),
-    /// Replicate, restore and verify an SQLite database
+    /// Verify, roll back, move and manage databases and directories, and show their history
     Db(WithBucket<WithNodes<DbCommand>>),
     /// Create queues, and send, receive and process messages
     Queue(Connection<QueueCommand>),
@@ -126,9 +131,11 @@ pub enum Tool {
     /// Back up a running or stopped server, or verify a backup
     #[command(args_conflicts_with_subcommands = true)]
     Backup(BackupArguments),
-    /// Restore a backup into an empty data directory, or one database, stream or queue from it
+    /// Restore a protected directory, database or file, or a server's backup
     ///
-    /// At the next start every stream gets a new incarnation ID, so clients can detect lost writes.
+    /// With PATH, this is `highwater db restore`. Otherwise it restores a server's backup into an empty data directory, or
+    /// one database, stream or queue from it. At that server's next start every stream gets a new incarnation ID, so
+    /// clients can detect lost writes.
     Restore(Box<crate::restore::arguments::RestoreArguments>),
     /// Mark a data directory as restored from a snapshot or file copy
     ///

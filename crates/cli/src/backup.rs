@@ -9,7 +9,7 @@ use crate::offsite;
 use crate::offsite::arguments::PointArguments;
 use crate::output::{self, Progress};
 use crate::restore::source::{self, Source};
-use crate::{response, setup};
+use crate::{addresses, response, setup};
 use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use highwater_api::admin::LeaderVerified;
@@ -23,6 +23,7 @@ use highwater_node::data_dir::rehearsal;
 use highwater_node::offsite::{Bucket, Error as OffsiteError, choose, upload_backup};
 use highwater_node::{ColdOptions, Config, Node, OpenError};
 use highwater_server::serve::include_pds;
+use highwater_sqlite::capture::quoted;
 use serde_json::json;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -38,6 +39,17 @@ pub fn run(mut arguments: BackupArguments, server: &str) -> Result<()> {
             return offsite::list::run(backup, key.offsite_key_file.as_deref(), *json);
         }
         None => {}
+    }
+    if let [from, to] = &arguments.url_and_directory[..]
+        && !addresses::is_server(from)
+        && Path::new(from).exists()
+    {
+        let files = if Path::new(from).is_dir() { " --files" } else { "" };
+        let (from, to) = (quoted(from), if offsite::is_url(to) { quoted(to) } else { "URL".to_owned() });
+        return Err(usage_error(format!(
+            "this backs up a Highwater server. To store {from} once, run `highwater protect{files} {to} {from} -- true`, \
+             and to keep it stored, put your program in place of `true`. A stopped server's directory needs --data"
+        )));
     }
     let Some(to) = arguments.url_and_directory.last_mut().filter(|to| offsite::is_url(to)) else {
         return create(arguments, server, None);

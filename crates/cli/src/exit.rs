@@ -48,10 +48,19 @@ pub fn quiet_on_closed_output() {
     }));
 }
 
+/// Whether the cause is that the reader of standard output is gone.
+pub(crate) fn is_closed_output(error: &anyhow::Error) -> bool {
+    error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe) && output_closed()
+}
+
+/// Adds a sentence, and keeps the exit status.
+pub(crate) fn with_advice(error: &anyhow::Error, advice: &str) -> anyhow::Error {
+    with(status_of(error).unwrap_or(Status::Failed), format!("{}. {advice}", with_causes(error)))
+}
+
 /// Prints the error and its causes on standard error, and returns the exit status.
 pub fn report(error: &anyhow::Error) -> ExitCode {
-    let broken = error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == ErrorKind::BrokenPipe);
-    if broken && output_closed() {
+    if is_closed_output(error) {
         return ExitCode::from(OUTPUT_CLOSED);
     }
     eprintln!("highwater: {}", with_causes(error));

@@ -1,6 +1,8 @@
 //! Adds an example to each command's help, and the server's defaults to that of `queue create`. Corrects the parser's
 //! guesses for common mistakes.
 
+mod layout;
+
 use crate::values;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
@@ -10,10 +12,16 @@ use std::sync::LazyLock;
 /// One command line for each command. The first that starts with a command's name is its example.
 static EXAMPLES: LazyLock<Vec<&str>> = LazyLock::new(|| include_str!("examples.txt").lines().collect());
 
+/// The first examples, which open the top-level help.
+const MAIN_EXAMPLES: usize = 4;
+
 pub fn extend(command: Command) -> Command {
-    let main_job = EXAMPLES.first().copied().unwrap_or_default();
-    let command = command.after_help(format!("To protect an application on port 3000:\n  highwater {main_job}"));
+    let lines = String::from_iter(EXAMPLES[..MAIN_EXAMPLES].iter().map(|line| format!("\n  highwater {line}")));
+    let command = layout::by_service(command, &format!("To protect an application on port 3000 in a bucket:{lines}"));
+    let command =
+        command.mut_subcommands(|tool| if tool.get_name() == "db" { layout::share_flags(tool) } else { tool });
     values::map_commands(command, &|name, command| {
+        let command = command.mut_args(|flag| layout::place_flag(name, flag));
         let command = if name == "queue create" { with_queue_defaults(command) } else { command };
         let Some(example) = example(name, &command) else { return command };
         command.after_help(format!("Example:\n  highwater {example}"))
@@ -32,8 +40,8 @@ pub fn advise(mut error: clap::Error) -> clap::Error {
         (ErrorKind::UnknownArgument, "--port" | "--host" | "--bind") if command == "serve" => {
             "the server's address is --listen HOST:PORT"
         }
-        (ErrorKind::UnknownArgument, word) if command == "restore" && !word.starts_with('-') => {
-            "this restores a server's backup. For a database from its stream, run `highwater db restore URL FILE`"
+        (ErrorKind::MissingRequiredArgument, word) if command == "restore" && word.contains("<PATH>") => {
+            "for a server's backup, give --data, --database, --stream or --queue in place of PATH"
         }
         (ErrorKind::UnknownArgument, word) if command == "protect" && !word.starts_with('-') => {
             "put `--` before the program: `highwater protect URL PATH -- COMMAND`"

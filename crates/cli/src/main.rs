@@ -16,6 +16,7 @@ mod exit;
 mod guard;
 mod health;
 mod help;
+mod hints;
 mod input;
 mod install;
 mod lab;
@@ -24,6 +25,8 @@ mod mark_restored;
 mod nodes;
 mod offsite;
 mod pds;
+#[cfg(test)]
+mod printed_commands;
 mod queue;
 mod response;
 mod restore;
@@ -35,11 +38,13 @@ mod stream;
 mod stream_requests;
 mod subscription;
 mod values;
+mod verbs;
 
 use arguments::{Arguments, ServeArguments, Tool};
-use clap::FromArgMatches as _;
+use clap::{ArgMatches, FromArgMatches as _};
 use highwater_protect::platform;
 use highwater_server::{config, object_store, serve, stderr};
+use std::ffi::OsString;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
@@ -49,15 +54,18 @@ fn main() -> ExitCode {
     exit::quiet_on_closed_output();
     secrets::remember_misplaced();
     highwater_client::observe_failovers(nodes::report_failover);
-    let command = arguments::command_for(&std::env::args_os().nth(1).unwrap_or_default());
-    let mut matches =
-        command.clone().try_get_matches().unwrap_or_else(|error| secrets::exit_with(&help::advise(error)));
-    let server = addresses::server(&matches);
-    if let Some(server) = server.clone() {
-        matches = addresses::resolve(command, server.leak())
-            .try_get_matches()
-            .unwrap_or_else(|error| secrets::exit_with(&error));
+    let mut words = Vec::from_iter(std::env::args_os());
+    let mut matches = parse(&words);
+    match verbs::is_for_db(&matches) {
+        Ok(true) => {
+            words.insert(1, "db".into());
+            matches = parse(&words);
+        }
+        Ok(false) => {}
+        Err(error) => return exit::report(&error),
     }
+    let server = addresses::server(&matches);
+    hints::before_waiting(&matches);
     if let Err(error) = confirm::at_terminal(&matches) {
         return exit::report(&error);
     }
@@ -71,6 +79,7 @@ fn main() -> ExitCode {
         Tool::Serve { settings, rehearsal } => run_server(&settings, rehearsal),
         Tool::Health { url, wait, json } => health::run(&url, wait, json),
         Tool::Status { server, target } => status::run(server.as_deref(), target),
+        Tool::Ls(arguments) => arguments.run(|arguments| db::ls::run(&arguments)),
         Tool::Extension(command) => install::extension(&command),
         Tool::Completions { shell } => install::completions(shell),
         Tool::Man { directory } => install::man(&directory),
@@ -91,10 +100,20 @@ fn main() -> ExitCode {
         Tool::Pds(command) => pds::run(command),
         Tool::MarkRestored(arguments) => mark_restored::run(&arguments),
     };
-    match result {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => exit::report(&error),
-    }
+    let Err(error) = result else { return ExitCode::SUCCESS };
+    let status = exit::report(&error);
+    hints::after_failure(&matches);
+    status
+}
+
+fn parse(words: &[OsString]) -> ArgMatches {
+    let command = arguments::command_for(words.get(1).map(OsString::as_os_str).unwrap_or_default());
+    let matches =
+        command.clone().try_get_matches_from(words).unwrap_or_else(|error| secrets::exit_with(&help::advise(error)));
+    let Some(server) = addresses::server(&matches) else { return matches };
+    addresses::resolve(command, server.leak())
+        .try_get_matches_from(words)
+        .unwrap_or_else(|error| secrets::exit_with(&error))
 }
 
 fn run_server(arguments: &ServeArguments, is_rehearsal: bool) -> anyhow::Result<()> {

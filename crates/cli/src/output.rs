@@ -4,7 +4,6 @@
 //! `println!` and `eprintln!` replace the standard ones throughout the program.
 
 use anyhow::Result;
-use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 use std::io::{IsTerminal as _, Write as _};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,6 +18,11 @@ macro_rules! eprintln {
         $crate::stderr::write_line(($crate::output::escape_message(&$crate::secrets::hide(&format!($($format)+))) + "\n").as_bytes())
     };
 }
+
+// After the macros, which it uses.
+mod progress;
+
+pub use progress::Progress;
 
 static IS_ONE_LINE: AtomicBool = AtomicBool::new(false);
 
@@ -87,47 +91,6 @@ pub fn table(rows: &[(&str, String)]) -> Result<()> {
 /// Formats a byte count for display.
 pub fn bytes(count: u64) -> String {
     indicatif::HumanBytes(count).to_string()
-}
-
-/// Progress in bytes. It is a bar on a terminal, and a line every few seconds elsewhere. Quick work prints nothing.
-pub struct Progress {
-    bar: ProgressBar,
-    what: &'static str,
-    printed_at: std::time::Instant,
-}
-
-/// How often a line is written where there is no terminal.
-const LINE_EVERY_S: u64 = 5;
-
-impl Progress {
-    /// Progress of `what`, as in "restoring".
-    pub fn new(what: &'static str) -> Self {
-        let bar = if std::io::stderr().is_terminal() { ProgressBar::new(0) } else { ProgressBar::hidden() };
-        let style = "{msg} {bytes}/{total_bytes} [{bar:30}] {bytes_per_sec}, {eta} left";
-        if let Ok(style) = ProgressStyle::with_template(style) {
-            bar.set_style(style);
-        }
-        bar.set_message(what);
-        Self { bar, what, printed_at: std::time::Instant::now() }
-    }
-
-    /// Reports that `done` of `total` bytes are complete.
-    pub fn set(&mut self, done: u64, total: u64) {
-        self.bar.set_length(total.max(done));
-        self.bar.set_position(done);
-        if self.bar.is_hidden() && self.printed_at.elapsed().as_secs() >= LINE_EVERY_S {
-            let left = Some(self.bar.eta()).filter(|left| !left.is_zero());
-            let left = left.map(|left| format!(", about {} left", indicatif::HumanDuration(left)));
-            eprintln!("{}: {} of {}{}", self.what, bytes(done), bytes(total), left.unwrap_or_default());
-            self.printed_at = std::time::Instant::now();
-        }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        self.bar.finish_and_clear();
-    }
 }
 
 /// Formats Unix milliseconds as a UTC time.

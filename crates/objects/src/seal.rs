@@ -16,7 +16,7 @@ const NO_KEY: [u8; 8] = [0; 8];
 #[non_exhaustive]
 pub enum Error {
     /// The key is too short.
-    #[error("an off-site key needs at least 32 bytes; create one with `openssl rand -hex 32`")]
+    #[error("a key needs at least 32 bytes; create one with `openssl rand -hex 32`")]
     ShortKey,
     /// The object with this name fails verification.
     #[error("the object {0} is corrupt")]

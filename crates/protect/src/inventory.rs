@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::files::Status;
 use crate::names::stream_url;
 use crate::tree::classify::{CAPTURE_SUFFIX, DIRECTORY_RECORD, with_suffix};
-use crate::tree::exclude::is_excluded;
+use crate::tree::exclude::Exclusions;
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, Uncovered};
 use highwater_disk::OsDisk;
@@ -23,7 +23,8 @@ use std::path::{Path, PathBuf};
 pub(crate) struct DirectoryRecord {
     /// How many levels the root is above the database. A container may see it under another path.
     pub depth: usize,
-    excluded: Vec<String>,
+    #[serde(flatten)]
+    pub excluded: Exclusions,
     /// The root's inode, which tells a database that has moved to another depth from a start on another folder.
     pub root_inode: Option<u64>,
     /// The database's old names that the URL's record lacked when this was written.
@@ -43,10 +44,10 @@ impl DirectoryRecord {
         serde_json::from_slice(&fs::read(Self::path(file)).ok()?).ok()
     }
 
-    pub fn store(file: &Path, root: &Path, excluded: &[String], renamed_from: BTreeMap<String, StreamEnd>) {
+    pub fn store(file: &Path, root: &Path, excluded: &Exclusions, renamed_from: BTreeMap<String, StreamEnd>) {
         let record = Self {
             depth: file.iter().count() - root.iter().count(),
-            excluded: excluded.to_vec(),
+            excluded: excluded.clone(),
             root_inode: root.metadata().ok().map(|root| root.ino()),
             renamed_from,
             condition: None,
@@ -108,13 +109,14 @@ impl Inventory {
     /// # Errors
     /// The directory cannot be read.
     pub fn of(directory: &Path) -> Result<Self, Error> {
-        let mut found = Tree::new(OsFiles::default(), directory.canonicalize()?, &[]).scan(&|_| false)?;
+        let mut found =
+            Tree::new(OsFiles::default(), directory.canonicalize()?, &Exclusions::default()).scan(&|_| false)?;
         found.captured.retain(|file| !is_left_by_move(file));
         let roots = protected_roots(found.captured.union(&found.databases));
         // `None` outside any protected directory.
         let is_left_out = |path: &Path| {
             let (root, record) = path.ancestors().find_map(|root| roots.get_key_value(root))?;
-            Some(is_excluded(&record.excluded, path.strip_prefix(root).ok()?))
+            Some(record.excluded.matches(path.strip_prefix(root).ok()?))
         };
         let mut inventory = Self { replicated: &found.captured | &found.bound, ..Self::default() };
         inventory.condition = roots.values().find_map(|record| record.condition.clone());
@@ -170,7 +172,7 @@ fn is_running(file: &Path) -> bool {
 }
 
 /// The protected directories that these files belong to, each with its latest record.
-fn protected_roots<'a>(files: impl Iterator<Item = &'a PathBuf>) -> BTreeMap<PathBuf, DirectoryRecord> {
+pub(crate) fn protected_roots<'a>(files: impl Iterator<Item = &'a PathBuf>) -> BTreeMap<PathBuf, DirectoryRecord> {
     let mut files = Vec::from_iter(files);
     // A database that is excluded now still has the record of an earlier run, so the newest counts.
     let written_at = |file: &Path| DirectoryRecord::path(file).metadata().and_then(|record| record.modified()).ok();
@@ -194,7 +196,19 @@ mod tests {
     fn record_of_version_1_is_read() {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1.json"));
         let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
-        assert_eq!(record, DirectoryRecord { depth: 2, excluded: vec!["*.bak".to_owned()], ..Default::default() });
+        assert_eq!(
+            record,
+            DirectoryRecord { depth: 2, excluded: Exclusions::plain(&["*.bak".to_owned()]), ..Default::default() }
+        );
+    }
+
+    #[test]
+    fn record_with_readings_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-readings.json"));
+        let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
+        let paths = ["new.db", "app.db", "app.db-wal", "app.db-capture/state.json"];
+        assert_eq!(paths.map(|path| record.excluded.matches(path.as_ref())), [true, false, false, false]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 
     #[test]

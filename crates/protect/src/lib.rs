@@ -12,7 +12,7 @@
 //!   `renames`: the old names that no start restores; `rotation`: which of two uploads goes first
 //! - [`record`]: a directory's members and unfinished operations; `roster` keeps them current during a run
 //! - [`files`]: the rest of a directory, with `--files`
-//! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`: progress and advice
+//! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`, `words`: messages
 //! - [`verdict`]: protected or not, for `metrics` and for [`inventory`], which looks at a directory from outside
 //! - [`platform`]: the calls that differ between Linux and macOS
 //!
@@ -25,7 +25,7 @@
 //! # Must not depend on
 //! `node`, `http` or `server`.
 
-// First, so that its macro applies in every other module.
+// First, so that its macros apply in every other module.
 #[macro_use]
 mod log;
 
@@ -57,11 +57,13 @@ pub mod supervisor;
 mod tests;
 mod tree;
 pub mod verdict;
+mod words;
 
 pub use config::{Address, Catalog, Config, Contact, FilesConfig, GateConfig, IfEmpty, Listing, Route, Target};
 pub use error::Error;
-pub use log::log_to;
-pub use notices::{explain_slow_start, show_duration};
+pub use log::{log_only_problems, log_to};
+pub use notices::explain_slow_start;
 pub use renames::still_vacated;
 pub use run::{Ending, run};
 pub use tree::Uncovered;
+pub use words::{counted, show_duration, warn_if_shortened};

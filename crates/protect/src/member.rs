@@ -11,7 +11,7 @@ use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
 use crate::rotation::Rotations;
 use crate::tree::classify::{has_no_place_for_folder, has_stream, is_database};
-use crate::tree::exclude::is_excluded;
+use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
@@ -63,14 +63,14 @@ pub(crate) struct Directory {
     pub root: PathBuf,
     /// The start found nothing there, so it gets its recorded owner and mode.
     pub is_new: bool,
-    pub excluded: Vec<String>,
+    pub excluded: Exclusions,
     pub ownership: Arc<Ownership>,
 }
 
 impl Directory {
     /// Whether a database at this real path is captured.
     pub fn covers(&self, file: &Path) -> bool {
-        file.strip_prefix(&self.root).is_ok_and(|relative| !is_excluded(&self.excluded, relative))
+        file.strip_prefix(&self.root).is_ok_and(|relative| !self.excluded.matches(relative))
     }
 
     /// Whether a symbolic link leads from `file` to a path that is captured under its own name.
@@ -328,7 +328,7 @@ impl Host for Launcher {
             Err(error) if is_interference(&error) && arrival::is_arriving(file) => return Ok(None),
             started => self.complete(launch, started?),
         };
-        log!("capturing {} to {}", file.display(), database.name.url);
+        note!("capturing {} to {}", file.display(), database.name.url);
         self.registry.databases.locked().push(database.clone());
         self.registry.renames.note_arrival(&database.name.relative);
         Ok(Some(database))

@@ -55,7 +55,6 @@ pub(crate) fn bind(address: SocketAddr) -> Result<TcpListener> {
 }
 
 pub(crate) fn serve(listener: TcpListener, captures: Arc<Captures>, waits: Arc<Waits>) -> Result<()> {
-    log!("metrics at http://{}/metrics", listener.local_addr()?);
     let (checked, checked_waits) = (captures.clone(), waits.clone());
     let health = async move || match Summary::of(&checked, &checked_waits).first_problem {
         None => (StatusCode::OK, "protected\n".to_owned()),

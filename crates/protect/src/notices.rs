@@ -2,7 +2,11 @@
 
 use crate::captures::Captures;
 use crate::config::Config;
-use highwater_sqlite::capture::{Event, Retention};
+use crate::files::Running;
+use crate::member::{Database, Directory};
+use crate::tree::names;
+use crate::words::show_duration;
+use highwater_sqlite::capture::{Event, Retention, Started};
 use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -20,34 +24,67 @@ pub fn explain_slow_start(url: &str, path: &std::path::Path) -> Sender<()> {
     let (path, url) = (path.to_owned(), url.to_owned());
     let explain = move || {
         if started.recv_timeout(SLOW_START) == Err(RecvTimeoutError::Timeout) {
-            log!("the start is waiting until {} has been compared with {url}", path.display());
+            note!("the start is waiting until {} has been compared with {url}", path.display());
         }
     };
     drop(std::thread::Builder::new().name("start".into()).spawn(explain));
     starting
 }
 
-/// Prints the window, and from then on the progress of the first uploads.
-pub(crate) fn announce_start(config: &Config, captures: &Arc<Captures>) {
-    announce_retention(config, captures);
-    let (captures, report) = (captures.clone(), config.options.report.clone());
-    // The run does not need this thread.
-    drop(std::thread::Builder::new().name("progress".into()).spawn(move || show_first_uploads(&captures, &*report)));
+/// The line that scripts wait for. `listeners` describe the gates and the metrics.
+pub(crate) fn announce_capture(
+    config: &Config,
+    captures: &Captures,
+    directory: Option<&Directory>,
+    listeners: &[String],
+) {
+    let mut subjects = Vec::new();
+    if let Some(Directory { root, excluded, .. }) = directory {
+        let files = if captures.files.is_some() { " and files" } else { "" };
+        let readings = Vec::from_iter(excluded.readings.keys().map(|reading| format!("/{reading}")));
+        let except =
+            if readings.is_empty() { String::new() } else { format!(" (--exclude covers {})", names(&readings)) };
+        subjects.push(format!("the databases{files} in {}{except}", root.display()));
+    }
+    let named = captures.list().into_iter().filter(|database| !database.name.is_in_directory());
+    subjects.extend(named.map(|database| database.name.file.display().to_string()));
+    let listeners = String::from_iter(listeners.iter().map(|text| format!("; {text}")));
+    note!("capturing {}, with {}{listeners}", subjects.join(" and "), describe_history(config, captures));
 }
 
-fn show_first_uploads(captures: &Captures, report: &dyn Fn(Event)) {
+/// Shows the progress of the first upload, and its end.
+pub(crate) fn follow_first_upload(config: &Config, captures: &Arc<Captures>) {
+    let mut uploads = captures.list();
+    uploads.retain(|it| it.capture.started() == Started::Uploading || it.capture.logged_commit() > 0 && is_unsent(it));
+    let has_files = captures.files.as_ref().is_some_and(|files| files.is_first_upload);
+    if uploads.is_empty() && !has_files {
+        return;
+    }
+    let (captures, report) = (captures.clone(), config.options.report.clone());
+    let show = move || show_first_upload(&captures, uploads, &*report);
+    // The run does not need this thread.
+    drop(std::thread::Builder::new().name("progress".into()).spawn(show));
+}
+
+fn is_unsent(database: &Database) -> bool {
+    database.capture.acknowledged_commit() == 0
+}
+
+fn show_first_upload(captures: &Captures, mut uploads: Vec<Arc<Database>>, report: &dyn Fn(Event)) {
     let mut total = 0;
-    loop {
-        let healths = captures.list().into_iter().map(|database| database.capture.health());
-        let left: u64 = healths.filter(|it| it.acknowledged_commit == 0).map(|it| it.pending_bytes).sum();
-        // The stop shows its own progress.
-        if left == 0 || captures.view().has_ended {
-            return report(Event::Progress("uploading", total, total));
-        }
+    // The stop shows its own progress, and its own result.
+    while !captures.view().has_ended {
+        let members = captures.list();
+        uploads.retain(|it| is_unsent(it) && members.iter().any(|member| Arc::ptr_eq(member, it)));
+        let left: u64 = uploads.iter().map(|it| it.capture.health().pending_bytes).sum();
         total = left.max(total);
         report(Event::Progress("uploading", total - left, total));
+        if uploads.is_empty() && captures.files.as_ref().is_none_or(Running::has_stored_all) {
+            return note!("the first upload has finished");
+        }
         std::thread::sleep(PROGRESS_INTERVAL);
     }
+    report(Event::Progress("uploading", total, total));
 }
 
 /// Says how to end a stop that waits for an outage, unless the result is dropped first.
@@ -74,25 +111,11 @@ pub(crate) fn explain_slow_stop(config: &Config, captures: &Arc<Captures>) -> Se
     stopping
 }
 
-fn announce_retention(config: &Config, captures: &Captures) {
+fn describe_history(config: &Config, captures: &Captures) -> String {
     let windows = Vec::from_iter(captures.list().iter().filter_map(|database| database.capture.retention()));
     let shortest = windows.iter().copied().min_by_key(|window| window.0.unwrap_or(u64::MAX));
-    let shortest = shortest.or(config.retention).unwrap_or(Retention(Some(RETENTION_MS_DEFAULT)));
-    let time = match shortest.0 {
-        Some(ms) => format!("for {}", show_duration(ms)),
-        None => "forever".to_owned(),
-    };
-    let others = if windows.iter().all(|window| *window == shortest) { "" } else { ", and longer for some databases" };
-    let advice = if config.retention.is_some() { "" } else { "; --retention changes that" };
-    log!("history is kept {time}{others}{advice}");
-}
-
-/// Whole days stay days, because a month has no whole number of them.
-#[must_use]
-pub fn show_duration(ms: u64) -> String {
-    const DAY_MS: u64 = 86_400_000;
-    if ms > DAY_MS && ms.is_multiple_of(DAY_MS) {
-        return format!("{}days", ms / DAY_MS);
-    }
-    humantime::format_duration(Duration::from_millis(ms)).to_string()
+    let of_files = captures.files.as_ref().and_then(|files| files.found_retention);
+    let shortest = shortest.or(config.retention).or(of_files).unwrap_or(Retention(Some(RETENTION_MS_DEFAULT)));
+    let at_least = if windows.iter().all(|window| *window == shortest) { "" } else { "at least " };
+    shortest.0.map_or("all history".to_owned(), |ms| format!("{at_least}{} of history", show_duration(ms)))
 }

@@ -6,6 +6,7 @@ use crate::error::{Error, Result};
 use crate::names::stream_url;
 use crate::ownership::{record_at, urls_above};
 use highwater_client::code::Code;
+use highwater_sqlite::capture::CatalogStream;
 use highwater_sqlite::capture::{Condition, Findings, Options, WriterRecord, key_flag, quoted};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -86,6 +87,16 @@ pub fn directory_of<'a>(url: &'a str, options: &Options) -> Option<(&'a str, Str
         let members = read(above, options).ok()?.members;
         Some((above, members.into_iter().find(|member| stream_url(above, member) == url)?))
     })
+}
+
+/// The nearest directory above `url` that has stored files, and the rest of `url` as a path in it.
+#[must_use]
+pub fn files_above<'a>(url: &'a str, options: &Options) -> Option<(&'a str, &'a str)> {
+    let has_files = |above: &&str| {
+        CatalogStream::new(above, options).and_then(|it| it.is_catalog()).is_ok_and(|it| it == Some(true))
+    };
+    let above = urls_above(url).filter(has_files).max_by_key(|above| above.len())?;
+    Some((above, url[above.len()..].trim_matches('/')))
 }
 
 /// Records that the databases at and below `url` were deleted on purpose.

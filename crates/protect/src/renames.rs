@@ -181,7 +181,7 @@ impl Renames {
             Ok(record) => {
                 let recorded = BTreeSet::from_iter(record.renamed.into_keys());
                 for (old, (_, new)) in renamed.iter().filter(|(old, _)| recorded.contains(*old)) {
-                    log!("{old} is replicated as {new} now, so no start restores its old name");
+                    note!("{old} is replicated as {new} now, so no start restores its old name");
                 }
                 state.recorded = Some(recorded);
             }

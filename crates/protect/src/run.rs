@@ -10,7 +10,9 @@ use crate::metrics::{self, Waits};
 use crate::notices;
 use crate::start;
 use crate::supervisor::{self, STOP_GRACE, Supervisor};
+use crate::words::{counted, warn_if_shortened};
 use highwater_base::Lock as _;
+use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::{CaptureError, Finished, Setup, Usage};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -69,11 +71,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
     let checked = start::check(config, catalog)?;
     let gates = Gates::bind(config)?;
     let monitoring = config.metrics.map(metrics::bind).transpose()?;
-    let mut announced =
-        Vec::from_iter(checked.named.iter().map(|name| format!("{} to {}", name.file.display(), name.url)));
-    announced.extend(
-        checked.directory.iter().map(|it| format!("the databases in {} to {}", it.root.display(), it.ownership.url)),
-    );
+    let directory = checked.directory.clone();
 
     let (end, ended) = channel();
     let (alarm, alarms) = channel();
@@ -96,26 +94,25 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         Err(error) => {
             // The failed start is the error to report.
             let databases = launcher.registry.databases.locked();
-            report(&databases, finish_all(&databases, config.options.timeout));
+            finish_all(&databases, config.options.timeout);
             return Err(error);
         }
     };
 
     drop(starting);
-    notices::announce_start(config, &captures);
     let finished = move || drop(end.send(End::Finished));
     if config.command.is_empty() {
         supervisor.on_stop_signal(Box::new(finished.clone()));
     }
-    // Sidecars take the ports and these lines as the sign that the databases are restored.
+    // Sidecars take the ports and this line as the sign that the databases are restored.
     let waits = Arc::new(Waits::default());
-    gates.open(captures.clone(), waits.clone())?;
+    let mut listeners = gates.open(captures.clone(), waits.clone())?;
     if let Some(listener) = monitoring {
+        listeners.push(format!("metrics at http://{}/metrics", listener.local_addr()?));
         metrics::serve(listener, captures.clone(), waits)?;
     }
-    for line in announced {
-        log!("capturing {line}");
-    }
+    notices::announce_capture(config, &captures, directory.as_ref(), &listeners);
+    notices::follow_first_upload(config, &captures);
     let exit = if config.command.is_empty() {
         drop(ended.recv());
         Exit::Stopped
@@ -135,6 +132,7 @@ fn setup(config: &Config, directory: Option<&Directory>) -> Setup {
     setup.is_required = config.target != Target::Exec;
     setup.usage = matches!(config.target, Target::Directory { .. }).then(Usage::default);
     setup.retention = config.retention;
+    setup.on_retention_change = Some(warn_if_shortened);
     setup.deployment.clone_from(&config.deployment);
     setup.new_directories.locked().extend(directory.filter(|it| it.is_new).map(|it| it.root.clone()));
     setup
@@ -190,7 +188,9 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     if databases.is_empty() && failure.is_none() && captures.files.is_none() {
         log!("{} has no database, so nothing was replicated; check its path", config.path.display());
     }
-    let unsent_files = captures.files.as_ref().and_then(|files| files.finish(failure.as_ref()).err());
+    let has_gap = captures.view().gap.is_some() || databases.iter().any(|database| may_miss_commits(database));
+    let files = captures.files.as_ref().map_or(Ok(true), |files| files.finish(failure.as_ref()));
+    let has_all_files = files == Ok(true);
     let send = || {
         let results = finish(config, captures, &databases);
         // A program that we have killed may have been saving a file.
@@ -198,8 +198,9 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
         (results, is_whole)
     };
     let results = captures.files.as_ref().map_or_else(|| send().0, |files| files.around_last_commits(send));
+    let commits = Vec::from_iter(results.iter().map(|result| result.as_ref().map_or(0, |done| done.lsn)));
     let mut ending = Ending { status, ..report(&databases, results) };
-    ending.errors.splice(..0, unsent_files);
+    ending.errors.splice(..0, files.err());
     // The last commits may have been the first to need a claim.
     let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
     let reason = reason.or((captures.has_successor() && status.is_none()).then_some(Error::TakenOver));
@@ -213,10 +214,32 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     {
         log!("warning: the next start restores the old names of renamed databases: {error}");
     }
+    let is_complete = has_all_files && !has_gap && ending.errors.is_empty() && ending.stop_reason.is_none();
+    announce_stop(&databases, &commits, captures.files.is_some(), is_complete);
     if ending.is_fenced() {
         ending.last_host = captures.ownerships[0].last_record().and_then(|record| record.host);
     }
     ending
+}
+
+/// Whether the program may have made commits that capture cannot see, or cannot tell apart.
+fn may_miss_commits(database: &Database) -> bool {
+    let cause = database.capture.health().cause.map(|cause| cause.kind());
+    matches!(cause, Some(Code::WalElsewhere | Code::ExclusiveLock | Code::DatabaseUnused))
+}
+
+/// A user may discard the disk after "all changes", so in any doubt this names only what is stored.
+fn announce_stop(databases: &[Arc<Database>], commits: &[u64], has_files: bool, is_complete: bool) {
+    let stored = Vec::from_iter(databases.iter().zip(commits).filter(|(_, commit)| **commit > 0));
+    if !is_complete || stored.len() < databases.len() {
+        for (database, commit) in stored {
+            note!("{} is stored up to commit {commit}", database.name.file.display());
+        }
+    } else if has_files {
+        note!("all changes are stored");
+    } else if !stored.is_empty() {
+        note!("all changes to {} are stored", counted(stored.len(), "database"));
+    }
 }
 
 fn finish(config: &Config, captures: &Captures, databases: &[Arc<Database>]) -> Vec<Result<Finished, CaptureError>> {
@@ -239,7 +262,7 @@ fn report(databases: &[Arc<Database>], results: Vec<Result<Finished, CaptureErro
         let file = database.name.file.display();
         match result {
             Ok(done) if done.lsn == 0 => log!("{file} was not created, so nothing was replicated; check its path"),
-            Ok(done) => log!("{file}: the stream holds commit {}", done.lsn),
+            Ok(_) => {}
             Err(error) => ending.errors.push(error.into()),
         }
     }

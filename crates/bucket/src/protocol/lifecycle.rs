@@ -23,6 +23,14 @@ pub struct Found {
     pub content_type: std::result::Result<String, Error>,
 }
 
+/// Why the folders below a prefix are opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Walk {
+    Search,
+    AcrossKeys,
+    Purge,
+}
+
 /// What a search found in one folder.
 struct Searched {
     stream: Option<Found>,
@@ -122,15 +130,20 @@ impl Log<'_> {
 
     /// The streams at and below the prefix, sorted.
     pub async fn search(&self) -> Result<Vec<Found>> {
-        self.walk(false).await
+        self.walk(Walk::Search).await
+    }
+
+    /// Like [`Self::search`], but a stream with another key is a result, and no error.
+    pub async fn search_across_keys(&self) -> Result<Vec<Found>> {
+        self.walk(Walk::AcrossKeys).await
     }
 
     /// Removes what interrupted deletions have left at and below the prefix.
     pub async fn finish_deletions(&self) -> Result<()> {
-        self.walk(true).await.map(drop)
+        self.walk(Walk::Purge).await.map(drop)
     }
 
-    async fn walk(&self, purges: bool) -> Result<Vec<Found>> {
+    async fn walk(&self, walk: Walk) -> Result<Vec<Found>> {
         let mut found = Vec::new();
         let mut level = vec![String::new()];
         let mut opened = 0;
@@ -140,7 +153,7 @@ impl Log<'_> {
                 let text = format!("the prefix has more than {SEARCHED_FOLDERS_MAX} folders; give a longer one");
                 return Err(Error::Setup(text));
             }
-            let searches = stream::iter(std::mem::take(&mut level)).map(|path| self.search_folder(path, purges));
+            let searches = stream::iter(std::mem::take(&mut level)).map(|path| self.search_folder(path, walk));
             for searched in searches.buffered(CONCURRENT_REQUESTS).try_collect::<Vec<_>>().await? {
                 found.extend(searched.stream);
                 level.extend(searched.subfolders);
@@ -150,14 +163,14 @@ impl Log<'_> {
         Ok(found)
     }
 
-    async fn search_folder(&self, path: String, purges: bool) -> Result<Searched> {
+    async fn search_folder(&self, path: String, walk: Walk) -> Result<Searched> {
         let prefix = join(self.prefix, &path);
         let memory = Mutex::default();
         let log = Log { prefix: &prefix, memory: &memory, ..*self };
         let mut subfolders = self.objects.folders(&prefix).await?;
         let has_objects = subfolders.iter().any(|folder| is_incarnation(folder));
         let content_type = match log.fetch_root().await {
-            Ok(Some(Stored { root, .. })) if purges && has_objects && root.state == State::Deleted => {
+            Ok(Some(Stored { root, .. })) if walk == Walk::Purge && has_objects && root.state == State::Deleted => {
                 log.purge(&root).await?;
                 None
             }
@@ -165,6 +178,9 @@ impl Log<'_> {
             Ok(None) => has_objects.then_some(Err(Error::RootMissing)),
             // One damaged database does not hide the others. Without objects beside it, the file is not ours.
             Err(Error::RootCorrupt) => has_objects.then_some(Err(Error::RootCorrupt)),
+            Err(error @ (Error::KeyNeeded | Error::WrongKey | Error::NotEncrypted)) if walk == Walk::AcrossKeys => {
+                has_objects.then_some(Err(error))
+            }
             Err(error) => return Err(error),
         };
         subfolders.retain(|folder| !is_incarnation(folder));

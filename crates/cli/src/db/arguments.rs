@@ -67,28 +67,8 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Rebuild a database from its stream, or all those of a protected directory
-    Restore {
-        /// Stream URL
-        url: String,
-        /// Path for the restored database, which must not exist; for a directory's, end it with /
-        file: PathBuf,
-        /// Write a plain SQLite file that is not bound to the stream and can never claim it
-        #[arg(long)]
-        detached: bool,
-        /// Restore the database as of this commit; implies --detached
-        #[arg(long, value_name = "N")]
-        commit: Option<std::num::NonZeroU64>,
-        /// Restore the last commit made by this time, such as "2026-03-01 14:30" (UTC), 2026-03-01T14:30:00+01:00 or "10m ago"; implies --detached
-        #[arg(long, value_name = "TIME", value_parser = times::restore_time, conflicts_with = "commit")]
-        at: Option<Millis>,
-        /// Of a directory, restore only this file or folder, such as media/a.jpg
-        #[arg(long, value_name = "NAME", conflicts_with = "commit")]
-        only: Option<PathBuf>,
-        /// Print the result as JSON
-        #[arg(long)]
-        json: bool,
-    },
+    /// Restore a database, a protected directory, or one of its files
+    Restore(super::restore::Arguments),
     /// Create a writable copy of a database on its server, without copying its pages
     Branch {
         /// Stream URL of the database
@@ -142,7 +122,7 @@ pub enum DbCommand {
     },
     /// Compare a database with its stream, page by page
     Verify {
-        /// Database file without an open connection, or a directory. For the URL of either, check that it can be restored
+        /// Database file, or a directory. For the URL of either, check that it can be restored
         #[arg(value_name = "PATH_OR_URL")]
         file: Operand,
         /// Stream URL [default: the path's own]
@@ -151,7 +131,7 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// List the commits that can be restored
+    /// List the commits and the changes of files that can be restored
     History {
         /// Database file, directory, or the URL of either
         #[arg(value_name = "PATH_OR_URL")]
@@ -162,6 +142,9 @@ pub enum DbCommand {
         /// End the list at this time
         #[arg(long, value_name = "TIME", value_parser = times::time)]
         until: Option<Millis>,
+        /// Of a directory, list only the versions of this file, such as media/a.jpg
+        #[arg(long, value_name = "NAME")]
+        only: Option<PathBuf>,
         /// Print the result as JSON
         #[arg(long)]
         json: bool,
@@ -176,7 +159,7 @@ pub enum DbCommand {
         #[arg(long)]
         json: bool,
     },
-    /// Show or set how far back a database can be restored
+    /// Show or set how far back a database or a directory can be restored
     Retention {
         /// Database file, directory, or the URL of either
         #[arg(value_name = "PATH_OR_URL")]

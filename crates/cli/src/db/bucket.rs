@@ -18,7 +18,7 @@ const AVERAGE_INTERVAL: Duration = Duration::from_millis(100);
 pub struct WithBucket<A: clap::Args> {
     #[command(flatten)]
     arguments: A,
-    /// Encrypt a database in a bucket with this file of 32 or more random bytes
+    /// File of 32 or more random bytes, with which the data in a bucket is encrypted
     #[arg(long, global = true, value_name = "FILE")]
     key_file: Option<PathBuf>,
     /// Least time between two uploads to a bucket while a response waits; a longer one costs less [default: 600 uploads a minute, with bursts]

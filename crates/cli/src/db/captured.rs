@@ -3,6 +3,7 @@
 use super::capture::report::options;
 use crate::exit;
 use anyhow::Result;
+use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::{self, Options};
 use std::path::{Path, PathBuf};
 
@@ -20,8 +21,12 @@ pub fn log_changes(file: &Path, force: bool) -> Result<()> {
     capture::log_changes(file, Options { adopt: force, ..options() }).map_err(exit::of)
 }
 
-pub fn differing_pages(file: &Path) -> Result<Vec<u32>> {
-    capture::differing_pages(file, options()).map_err(exit::of)
+/// `None` if the file is being written.
+pub fn differing_pages(file: &Path) -> Result<Option<Vec<u32>>> {
+    match capture::differing_pages(file, options()) {
+        Err(error) if error.kind() == Code::Busy => Ok(None),
+        pages => pages.map(Some).map_err(exit::of),
+    }
 }
 
 pub fn move_to_extension(file: &Path, url: &str) -> Result<()> {

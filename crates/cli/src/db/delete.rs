@@ -13,6 +13,7 @@ use highwater_api::databases::{Database, DatabasePage};
 use highwater_base::Incarnation;
 use highwater_client::code::Code;
 use highwater_client::{Nodes, Verb};
+use highwater_protect::counted;
 use highwater_protect::record;
 use highwater_sqlite::capture::{DirectoryStream, Options, forget_access, key_flag, quoted};
 use percent_encoding::percent_decode_str;
@@ -41,12 +42,14 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
     let (url, count) = (&subject.url, subject.members.len());
     if !recursive {
         let command = format!("`highwater db delete --recursive {}{}`", quoted(url), key_flag(url));
-        let text = format!("{url} is no database, but {count} database(s) are below it. {command} deletes them");
+        let text =
+            format!("{url} is no database, but has {} below it. {command} deletes them", counted(count, "database"));
         return Err(exit::coded(Code::NotFound, text));
     }
     if !yes {
         eprintln!(
-            "This deletes {count} database(s) with their history, and stops a running program. It cannot be undone."
+            "This deletes {} with all history, and stops a running program. It cannot be undone.",
+            counted(count, "database")
         );
         for member in &subject.members {
             eprintln!("  {}", member.url);

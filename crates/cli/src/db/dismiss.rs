@@ -9,6 +9,7 @@ use anyhow::{Result, ensure};
 use highwater_api::copies::{Exchange, Intent, REPORTS_MAX, Report, is_captured};
 use highwater_client::code::Code;
 use highwater_client::{Nodes, Verb};
+use highwater_protect::counted;
 use highwater_protect::ownership::record_at;
 use highwater_protect::{files, record};
 use highwater_sqlite::capture::{Deadline, Options};
@@ -50,7 +51,7 @@ fn dismiss_in_record(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
     });
     updated.map_err(exit::of)?;
     if !lost.is_empty() {
-        println!("{url} no longer reports its {} lost member(s)", lost.len());
+        println!("{url} no longer reports its {}", counted(lost.len(), "lost member"));
     }
     if rollback.is_some() {
         println!("{url} stays as the interrupted rollback has left it");

@@ -45,7 +45,7 @@ pub(super) fn run_with_files(
         }
         let mut page = Page { is_json, value: Value::Null };
         let result = command(member, &mut page);
-        if !subject.is_directory {
+        if !subject.is_directory || result.as_ref().is_err_and(exit::is_closed_output) {
             if !page.value.is_null() {
                 output::json(&page.value)?;
             }
@@ -63,7 +63,9 @@ pub(super) fn run_with_files(
     let mut files_result = Ok(());
     if let Some(files) = files.filter(|_| subject.has_files) {
         if !is_json {
-            println!();
+            if !pages.is_empty() {
+                println!();
+            }
             println!("other files:");
         }
         let mut page = Page { is_json, value: Value::Null };

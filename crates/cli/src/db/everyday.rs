@@ -12,7 +12,9 @@ use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
+use highwater_protect::counted;
 use highwater_protect::names::stream_url;
+use highwater_sqlite::capture::Retention;
 use std::path::Path;
 
 fn file_of(member: &Member) -> &Path {
@@ -64,15 +66,26 @@ pub(super) fn retention(
     json: bool,
 ) -> Result<()> {
     let subject = resolve(operand, Prefer::Path, nodes)?;
-    if subject.is_directory && window.is_some() {
+    if subject.is_directory && window.is_some() && !subject.members.is_empty() {
         eprintln!("highwater: this covers the databases that exist now; `protect --retention` also covers later ones");
     }
-    if subject.path.is_none() {
+    let Some(path) = &subject.path else {
         return remote::retention(&without_old_names(subject, nodes)?, window, yes, nodes, json);
+    };
+    let set_for_files = |window| files::set_retention(path, window, nodes);
+    if subject.has_files && subject.members.is_empty() {
+        return files::retention(&files::open(&subject.url, nodes)?, window, set_for_files, json);
     }
     each::run(&subject, json, &|member, page| {
         history::retention(&captured::bound(file_of(member)), window, connect_options(nodes), page)
-    })
+    })?;
+    if subject.has_files
+        && let Some(Window(window)) = window
+        && let Err(error) = set_for_files(Retention(window))
+    {
+        eprintln!("highwater: warning: the other files do not have the window yet: {error:#}");
+    }
+    Ok(())
 }
 
 pub(super) fn snapshot(operand: &Operand, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {
@@ -97,7 +110,9 @@ pub(super) fn verify(operand: &Operand, url: Option<&str>, nodes: Option<&Nodes>
             remote::verify(&subject, nodes, json)?;
             match lost.len() {
                 0 => Ok(()),
-                count => Err(exit::with(Status::Differs, format!("{count} member(s) of the directory are lost"))),
+                count => {
+                    Err(exit::with(Status::Differs, format!("the directory has lost {}", counted(count, "member"))))
+                }
             }
         }
         (Some(_), url) => verify_path(&subject, url, nodes, json),
@@ -115,7 +130,7 @@ fn verify_path(subject: &Subject, url: Option<&str>, nodes: Option<&Nodes>, json
             }
             None => member.url.clone(),
         };
-        verify::run(file, &url, connect_options(nodes), page)
+        verify::run(file, &url, nodes, page)
     };
     each::run_with_files(
         subject,

@@ -3,20 +3,29 @@
 use super::capture::report;
 use super::each::Page;
 use super::failure::failure;
+use super::held_push;
 use super::subject::Subject;
-use super::times::{show, show_window};
+use super::times::{Window, show, show_window};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
-use highwater_base::Millis;
+use highwater_base::{Clock as _, Millis};
 use highwater_client::Nodes;
 use highwater_client::code::Code;
-use highwater_protect::files::{Report, Stored};
-use highwater_sqlite::capture::Options;
+use highwater_disk::SystemClock;
+use highwater_protect::files::{Report, Status as FilesStatus, Stored, set_retention_in};
+use highwater_protect::{counted, warn_if_shortened};
+use highwater_sqlite::capture::{Options, Retention};
 use serde_json::json;
+use std::path::Path;
+use std::time::Duration;
 
 /// Names in a line of the history. `--json` has all of them.
 const NAMES_MAX: usize = 3;
+/// How long a running `protect` may take to serve a request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
+/// A deletion is stored only after the commits before it, and so can miss a flush.
+const SETTLING_MS: u64 = 2_000;
 
 pub(crate) fn options(nodes: Option<&Nodes>) -> Options {
     Options { nodes: nodes.cloned(), ..report::options() }
@@ -45,7 +54,7 @@ pub(super) fn status(url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Resul
         return page.set(&contents);
     }
     let mut rows = vec![
-        ("stored", format!("{} path(s), {}", contents.paths, output::bytes(contents.bytes))),
+        ("stored", format!("{}, {}", counted(contents.paths, "path"), output::bytes(contents.bytes))),
         ("last change", time(contents.time_ms)),
         ("retention", show_window(contents.retention_ms)),
     ];
@@ -83,22 +92,63 @@ pub(super) fn history(
     Ok(())
 }
 
+/// Shows the window of a directory without a database, after changing it with `set`.
+pub(super) fn retention(
+    stored: &Stored,
+    wanted: Option<Window>,
+    set: impl Fn(Retention) -> Result<()>,
+    json: bool,
+) -> Result<()> {
+    let before = Retention(stored.contents().retention_ms);
+    let window = wanted.map_or(before, |wanted| Retention(wanted.0));
+    if window != before {
+        set(window)?;
+        warn_if_shortened(before, window);
+    }
+    if json {
+        return output::json(&json!({ "databases": [], "files": { "retention_ms": window.0 } }));
+    }
+    output::table(&[("retention", show_window(window.0))])
+}
+
+pub(super) fn set_retention(root: &Path, window: Retention, nodes: Option<&Nodes>) -> Result<()> {
+    match set_retention_in(root, window, &options(nodes)).map_err(failure)? {
+        Some(request) => held_push::wait(root, Some(REQUEST_TIMEOUT), |_| Ok(!request.exists())),
+        None => Ok(()),
+    }
+}
+
+/// Has a running `protect` store its changes, and returns the time until which it has. `None` if it is not known to.
+fn flush(root: &Path) -> Option<u64> {
+    FilesStatus::of(root).filter(|status| status.running)?;
+    let asked_ms = SystemClock::new().wall().0;
+    let request = FilesStatus::request_flush(root).ok()?;
+    held_push::wait(root, Some(REQUEST_TIMEOUT), |_| Ok(!request.exists())).ok()?;
+    Some(asked_ms.saturating_sub(SETTLING_MS))
+}
+
 /// For a path, it also compares the directory.
 pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Result<()> {
     let databases = Vec::from_iter(subject.members.iter().map(|member| member.name.as_str()));
-    let report = salvage(url, nodes)?.verify(subject.path.as_deref(), &databases).map_err(failure)?;
+    let root = subject.path.as_deref();
+    let until_ms = if url == subject.url { root.and_then(flush) } else { None };
+    let report = salvage(url, nodes)?.verify_until(root, &databases, until_ms.unwrap_or(u64::MAX)).map_err(failure)?;
+    if let Some(first) = report.changing.first() {
+        let count = counted(report.changing.len(), "path");
+        eprintln!("highwater: the comparison leaves out {count} that the program has just changed, such as {first}");
+    }
     print_problems(&report);
     if page.is_json {
         page.set(&report)?;
     } else if report.problems.is_empty() && report.damage.is_none() {
-        println!("{} path(s) can be restored, and every checksum matches", report.paths);
+        println!("{} can be restored, and every checksum matches", counted(report.paths, "path"));
     }
     if let Some(damage) = report.damage {
         return Err(exit::coded(Code::Damaged, damage));
     }
     match report.problems.len() {
         0 => Ok(()),
-        count => Err(exit::with(Status::Differs, format!("{count} path(s) differ or are damaged"))),
+        count => Err(exit::with(Status::Differs, format!("found differences or damage in {}", counted(count, "path")))),
     }
 }
 

@@ -3,13 +3,14 @@
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_client::code::Code;
-use highwater_protect::files;
+use highwater_protect::{files, verdict};
 use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::engine::Inspection;
 use highwater_sqlite::push::Pushed;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+pub(super) const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(50);
 
 /// The directory above `path` whose files are protected.
@@ -23,7 +24,18 @@ pub(super) fn wait(
     timeout: Option<Duration>,
     is_done: impl Fn(&files::Status) -> Result<bool>,
 ) -> Result<()> {
+    wait_explaining(root, timeout, is_done, || None)
+}
+
+/// `cause` says why it waits if the files are not the reason.
+fn wait_explaining(
+    root: &Path,
+    timeout: Option<Duration>,
+    is_done: impl Fn(&files::Status) -> Result<bool>,
+    cause: impl Fn() -> Option<String>,
+) -> Result<()> {
     let started = Instant::now();
+    let mut has_explained = false;
     loop {
         let status = files::Status::of(root).unwrap_or_default();
         if is_done(&status)? {
@@ -38,18 +50,27 @@ pub(super) fn wait(
             return Err(exit::with(Status::Failed, text));
         }
         if timeout.is_some_and(|timeout| started.elapsed() >= timeout) {
-            let cause = status.condition.map(|it| format!(" ({it})")).unwrap_or_default();
+            let cause = status.condition.or_else(cause).map(|it| format!(" ({it})")).unwrap_or_default();
             return Err(exit::coded(Code::SyncedTimeout, format!("protect has not sent everything yet{cause}")));
+        }
+        // Without a timeout, nothing else would say why it waits.
+        if !has_explained
+            && started.elapsed() >= EXPLAIN_AFTER
+            && let Some(cause) = status.condition.or_else(&cause)
+        {
+            has_explained = true;
+            eprintln!("highwater: {} is still waiting: {cause}", root.display());
         }
         std::thread::sleep(POLL);
     }
 }
 
 pub(super) fn await_commits(root: &Path, mirror: &Path, timeout: Option<Duration>) -> Result<Pushed> {
-    let read = || Inspection::of(&*super::local::disk(), mirror, false).map(|found| found.status.commits);
-    let before = read()?;
+    let read = || Inspection::of(&*super::local::disk(), mirror, false).map(|found| found.status);
+    let before = read()?.commits;
     let pushed = Pushed { commits: before.pending, bytes: before.pending_bytes, lsn: before.logged, followed: false };
-    wait(root, timeout, |_| Ok(read()?.acknowledged >= pushed.lsn))?;
+    let cause = || verdict::of_status(&read().ok()?, true).map(|condition| condition.message);
+    wait_explaining(root, timeout, |_| Ok(read()?.commits.acknowledged >= pushed.lsn), cause)?;
     Ok(pushed)
 }
 

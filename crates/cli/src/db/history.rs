@@ -10,6 +10,7 @@ use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::batch::{Commit, Until};
+use highwater_sqlite::capture::Retention;
 use highwater_sqlite::engine::{Engine, OpenError};
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::{push, restore, settings, snapshot};
@@ -78,6 +79,7 @@ pub(super) fn list(
 }
 
 pub(super) fn set_retention(file: &Path, Window(window): Window, client: ConnectOptions) -> Result<()> {
+    highwater_protect::warn_if_shortened(Retention(settings::retention_ms(&*disk(), file)), Retention(window));
     settings::set_retention_ms(&*disk(), file, window)?;
     match push::record_retention(disk(), file, client, RECORD_TIMEOUT) {
         Ok(true) => {}

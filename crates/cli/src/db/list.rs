@@ -10,21 +10,9 @@ use highwater_api::databases::{Database, Point};
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded as _};
 use highwater_protect::record;
-use highwater_sqlite::capture::{Deadline, DirectoryStream, Options};
+use highwater_sqlite::capture::{Deadline, DirectoryStream, Options, key_flag, quoted};
 use serde_json::json;
 use std::sync::{Once, OnceLock};
-
-/// Adds `advice` if a missing stream is the URL of a protected directory, which has no stream although nothing is lost.
-pub(super) fn explain_directory(error: anyhow::Error, url: &str, nodes: Option<Nodes>, advice: &str) -> anyhow::Error {
-    if exit::is(&error, Status::Failed) && is_catalog(url, nodes.as_ref()).unwrap_or(false) {
-        return exit::coded(Code::NotFound, format!("{url} is a directory with its files. {advice}"));
-    }
-    let has_databases = || below(url, nodes).is_ok_and(|it| !it.is_database && !it.databases.is_empty());
-    if exit::is(&error, Status::NotFound) && has_databases() {
-        return exit::with(Status::NotFound, format!("{error}. There are databases below it. {advice}"));
-    }
-    error
-}
 
 /// For a command that goes on without its listing.
 pub(super) fn warn_of_failure(url: &str, error: &anyhow::Error) {
@@ -99,8 +87,10 @@ pub(super) fn retention_ms(url: &str, nodes: &Nodes) -> Result<Option<u64>> {
 pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     let holder = holder::of(url, nodes.as_ref());
     let mut databases = with_retries(|| holder.list())?;
-    databases
-        .retain(|it| it.error.is_none() || !is_catalog(&holder.url_of_listed(it), nodes.as_ref()).unwrap_or(false));
+    let has_files = |it: &mut Database| {
+        it.error.is_some() && is_catalog(&holder.url_of_listed(it), nodes.as_ref()).unwrap_or(false)
+    };
+    let directories = Vec::from_iter(databases.extract_if(.., has_files));
     if json {
         return output::json(&json!({ "databases": databases }));
     }
@@ -124,6 +114,10 @@ pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     }
     for database in databases.iter().filter(|database| database.error.is_some()) {
         eprintln!("{}: {}", text(&database.path), text(&database.error));
+    }
+    for directory in directories {
+        let url = holder.url_of_listed(&directory);
+        eprintln!("{} has other files, which `highwater ls {}{}` lists", directory.path, quoted(&url), key_flag(&url));
     }
     Ok(())
 }

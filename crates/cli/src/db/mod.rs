@@ -23,6 +23,8 @@ mod history;
 mod holder;
 mod list;
 mod local;
+pub(crate) mod ls;
+mod oldest;
 mod privacy;
 mod promote;
 pub mod protect;
@@ -33,19 +35,19 @@ mod renamed;
 mod repair;
 mod restore;
 mod rollback;
+mod selection;
 mod status;
 mod subject;
 pub mod times;
 mod verify;
+mod versions;
 mod whole;
 
 use anyhow::Result;
 use arguments::DbCommand;
 use highwater_client::Nodes;
-use highwater_client::code::Code;
 use highwater_protect::names;
 use highwater_sqlite::branch::{BranchOptions, BranchPoint};
-use highwater_sqlite::restore::RestoreMode;
 use local::{absolute, connect_options};
 
 /// Runs one command.
@@ -67,55 +69,26 @@ pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
         DbCommand::Push { file, timeout_s, json } => push::run(&absolute(&file)?, timeout_s, client, json),
         DbCommand::Promote { file, json } if file.is_dir() => promote::run_all(&file, json),
         DbCommand::Promote { file, json } => promote::run(&absolute(&file)?, json),
-        DbCommand::Restore { url, file, detached, commit, at, only, json } => {
-            let holder = holder::of(&url, nodes);
-            if (protect::is_directory(&file) || only.is_some()) && commit.is_none() {
-                match list::below(&url, client.nodes.clone()) {
-                    Ok(below) if below.is_directory() => {
-                        return restore::directory(
-                            &url,
-                            below,
-                            (&file, &only.unwrap_or_default()),
-                            at,
-                            client.nodes.as_ref(),
-                            json,
-                        );
-                    }
-                    Err(error) if file.is_dir() || only.is_some() => return Err(error),
-                    Ok(_) if only.is_some() => {
-                        let text = format!("--only needs a protected directory, and there is none at {url}");
-                        return Err(crate::exit::coded(Code::NotFound, text));
-                    }
-                    // Without the listing, a stored directory would be reported as missing.
-                    Err(error) if crate::exit::is(&error, crate::exit::Status::Later) => return Err(error),
-                    // One database may be restored to a name that ends with a slash, also with a key for it alone.
-                    Err(error) => list::warn_of_failure(&url, &error),
-                    Ok(below) if below.is_database => {}
-                    Ok(below) => drop(whole::check(&url, &below.members(), nodes)?),
-                }
-            }
-            // A bound file is for the extension, which cannot use a bucket.
-            let latest = if detached || !holder.has_server() { RestoreMode::Detached } else { RestoreMode::Bound };
-            restore::run(
-                &url,
-                &absolute(&file)?,
-                commit.map_or(at.map_or(latest, RestoreMode::At), RestoreMode::Commit),
-                client,
-                json,
-            )
-        }
+        DbCommand::Restore(arguments) => restore::run(&arguments, nodes),
         DbCommand::Branch { source, url, commit, at, replace, expires, json } => {
             let point = commit.map(BranchPoint::Commit).or(at.map(BranchPoint::At)).unwrap_or(BranchPoint::Latest);
             let mut options = BranchOptions::default();
             options.replace = replace;
             options.expires_seconds = expires;
             branch::run(&source, &url, point, options, client, json)
+                .map_err(|error| oldest::explain(error, &source, at, nodes))
         }
-        DbCommand::Rollback(arguments) => rollback::run(&arguments, client.nodes),
+        DbCommand::Rollback(arguments) => rollback::run(&arguments, client.nodes)
+            .map_err(|error| oldest::explain(error, &arguments.url.url, arguments.at, nodes)),
         DbCommand::Move(arguments) => relocate::run(&arguments, client.nodes.as_ref()),
         DbCommand::Delete { url, recursive, yes, json } => delete::run(&url, recursive, yes, nodes, json),
         DbCommand::List { url, json } => list::run(&url, client.nodes, json),
-        DbCommand::History { url, limit, until, json } => everyday::history(&url, limit, until, nodes, json),
+        DbCommand::History { url, limit, until, only: Some(only), json } => {
+            versions::run(&url, &only, limit, until, nodes, json)
+        }
+        DbCommand::History { url, limit, until, only: None, json } => {
+            everyday::history(&url, limit, until, nodes, json)
+        }
         DbCommand::Retention { file, window, yes, json } => everyday::retention(&file, window, yes, nodes, json),
         DbCommand::Snapshot { file, yes, json } => everyday::snapshot(&file, yes, nodes, json),
         DbCommand::Follow { url, file, json } => follow::run(&url, &absolute(&file)?, client, json),
@@ -145,10 +118,9 @@ fn check_bucket(command: &DbCommand) -> Result<()> {
         DbCommand::Branch { source, url, .. } => {
             [source, url].into_iter().try_for_each(|url| holder::of(url, None).require_server("a branch", COPY))
         }
-        DbCommand::Restore { url, .. }
-        | DbCommand::Verify { url: Some(url), .. }
-        | DbCommand::Follow { url, .. }
-        | DbCommand::SetUrl { url, .. } => holder::of(url, None).contact().map(drop),
+        DbCommand::Verify { url: Some(url), .. } | DbCommand::Follow { url, .. } | DbCommand::SetUrl { url, .. } => {
+            holder::of(url, None).contact().map(drop)
+        }
         _ => Ok(()),
     }
 }

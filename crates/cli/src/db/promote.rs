@@ -5,6 +5,7 @@ use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
 use highwater_parallel::Jobs;
+use highwater_protect::counted;
 use highwater_sqlite::promote::Promoted;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -36,7 +37,7 @@ pub fn run_all(folder: &Path, json: bool) -> Result<()> {
     if failed == 0 {
         Ok(())
     } else {
-        Err(exit::with(Status::Failed, format!("{failed} database(s) were not promoted")))
+        Err(exit::with(Status::Failed, format!("{} could not be promoted", counted(failed, "database"))))
     }
 }
 

@@ -5,6 +5,7 @@ use crate::addresses::{Operand, has_database_extension};
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_client::Nodes;
+use highwater_client::backend::Remote;
 use highwater_protect::supervisor::Supervisor;
 use highwater_protect::{FilesConfig, Target};
 use highwater_sqlite::capture::{DirectoryStream, Options, key_flag, quoted};
@@ -15,14 +16,14 @@ use std::time::Duration;
 
 #[derive(Debug, clap::Args)]
 pub struct Arguments {
-    /// Stream URL or path on a server, s3://BUCKET/PATH, gs://, az:// or file:///PATH. Each database of a directory gets a stream below it
+    /// Where the data is stored: s3://BUCKET/PATH, gs://, az://, file:///PATH, or a stream URL or path on a server
     url: Operand,
     /// Database file, or a directory if it is one or ends with /; restored as needed
     #[arg(value_name = "PATH")]
     file: PathBuf,
     #[command(flatten)]
     flags: capture::Arguments,
-    /// Leave out what matches in the directory: a name at any depth, or a path if it has a slash; can be repeated
+    /// Leave out what matches in the directory: a name at any depth, or a path such as /cache, data/.env or **/tmp/*; can be repeated
     #[arg(long, value_name = "GLOB")]
     exclude: Vec<String>,
     /// Protect the directory's other files too, and record deletions. Later starts at this URL keep doing so
@@ -132,11 +133,25 @@ fn warn_of_place(Operand { path: given, url }: &Operand, path: &Path) {
     }
 }
 
+fn warn_of_key(url: &str, path: &Path) {
+    let Some(key) = Remote::of(url).key_file() else { return };
+    if path.canonicalize().is_ok_and(|root| key.canonicalize().is_ok_and(|key| key.starts_with(root))) {
+        eprintln!(
+            "highwater: warning: the key file {} is inside {}, and is lost with this machine. Nothing can be restored \
+             without it, so keep a copy elsewhere",
+            key.display(),
+            path.display()
+        );
+    }
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
     // First, because a request to a bucket starts threads, which must inherit the blocked signals.
     let supervisor = Supervisor::start()?;
     let Arguments { url, file, flags, exclude, command, .. } = arguments;
+    flags.apply_quiet();
     warn_of_place(url, file);
+    warn_of_key(&url.url, file);
     let url = &url.url;
     let timeout = Duration::from_secs(arguments.timeout_s);
     let options = Options { nodes: arguments.nodes.clone(), adopt: arguments.adopt, timeout, ..Options::default() };

@@ -5,6 +5,7 @@ use super::{captured, held_push};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::Result;
+use highwater_protect::counted;
 use highwater_sqlite::engine::status_page::Status as DatabaseStatus;
 use highwater_sqlite::engine::{Engine, Inspection, OpenError, OpenOptions};
 use highwater_sqlite::push::{self, OutboxError, OutboxState, PushError, PushProgress, Pushed};
@@ -16,7 +17,6 @@ use std::time::{Duration, Instant};
 
 /// The outbox gets this long even if the commits took all the time.
 const OUTBOX_TIMEOUT_MIN: Duration = Duration::from_secs(1);
-const EXPLAIN_AFTER: Duration = Duration::from_secs(5);
 const OUTBOX_PROGRESS_EVERY: Duration = Duration::from_secs(5);
 
 /// What a push sent.
@@ -39,14 +39,14 @@ impl Sent {
     pub fn summary(&self) -> String {
         let Pushed { commits, bytes, lsn, .. } = self.pushed;
         let bytes = output::bytes(bytes);
-        format!("{commits} commits ({bytes}){} sent; the stream holds commit {lsn}", self.and_outbox())
+        format!("{} ({bytes}){} sent; the stream holds commit {lsn}", counted(commits, "commit"), self.and_outbox())
     }
 
     /// Continues a sentence about the commits.
     pub fn and_outbox(&self) -> String {
         match self.outbox_messages {
             0 => String::new(),
-            count => format!(" and {count} outbox message(s)"),
+            count => format!(" and {}", counted(count, "outbox message")),
         }
     }
 }
@@ -67,7 +67,7 @@ fn send_commits(
     let mut has_explained = false;
     let mut report = |at: &PushProgress| {
         // Without a timeout, nothing else would say why it waits.
-        if !has_explained && started.elapsed() >= EXPLAIN_AFTER && !at.replication.trouble().is_empty() {
+        if !has_explained && started.elapsed() >= held_push::EXPLAIN_AFTER && !at.replication.trouble().is_empty() {
             has_explained = true;
             eprintln!("highwater: {} is still waiting: {}", file.display(), at.replication.trouble());
         }
@@ -136,7 +136,7 @@ pub fn send_all(
     let mut printed_at = Instant::now();
     let mut report = |rows: u64| {
         if printed_at.elapsed() >= OUTBOX_PROGRESS_EVERY {
-            eprintln!("sending the outbox of {}: {rows} message(s) left", file.display());
+            eprintln!("sending the outbox of {}: {} left", file.display(), counted(rows, "message"));
             printed_at = Instant::now();
         }
     };

@@ -2,6 +2,7 @@
 
 use super::described::Described;
 use super::each::{self, Page};
+use super::failure::failure;
 use super::local::disk;
 use super::subject::{Member, Subject};
 use super::times::{Window, show_window};
@@ -21,20 +22,25 @@ use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
 /// A temporary copy of a database.
-struct Download {
-    file: PathBuf,
+pub(super) struct Download {
+    pub file: PathBuf,
     restored: Restored,
     _folder: TempDir,
 }
 
 impl Download {
-    fn new(url: &str, mode: RestoreMode, scratch: &Path, nodes: Option<&Nodes>) -> Result<Self> {
+    pub fn new(url: &str, mode: RestoreMode, scratch: &Path, nodes: Option<&Nodes>) -> Result<Self> {
         let folder = tempfile::tempdir_in(scratch)?;
         let file = folder.path().join("copy.db");
         let mut progress = Progress::new("reading");
         let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
         let restored = restore_as(&disk(), url, &file, mode, connect_options(nodes), &mut report)
-            .inspect_err(|error| whole::hand_over(url, error, nodes))
+            .inspect_err(|error| {
+                // The disk cannot repair an earlier state.
+                if !matches!(mode, RestoreMode::At(_)) {
+                    whole::hand_over(url, error, nodes);
+                }
+            })
             .map_err(exit::of)?;
         Ok(Self { file, restored, _folder: folder })
     }
@@ -47,7 +53,7 @@ impl Download {
     }
 }
 
-fn scratch_directory() -> Result<TempDir> {
+pub(super) fn scratch_directory() -> Result<TempDir> {
     scratch::directory("highwater-db-", "the command can be repeated")
 }
 
@@ -107,8 +113,16 @@ pub(super) fn retention(
     let described = Described::of(subject, nodes)?;
     let change = |current| window.filter(|window| window.0 != current);
     let mut readable = subject.members.iter().filter_map(|member| described.get(member).ok());
-    if !yes && readable.any(|(_, contents)| change(contents.retention_ms).is_some()) {
+    // With a database, the files follow its window at the next start.
+    let stored =
+        if subject.has_files && subject.members.is_empty() { Some(files::open(&subject.url, nodes)?) } else { None };
+    let changes_files = stored.as_ref().is_some_and(|stored| change(stored.contents().retention_ms).is_some());
+    if !yes && (changes_files || readable.any(|(_, contents)| change(contents.retention_ms).is_some())) {
         ask_to_fence(subject)?;
+    }
+    if let Some(stored) = stored {
+        let set = |window| stored.take_over().and_then(|takeover| takeover.set_retention(window)).map_err(failure);
+        return files::retention(&stored, window, set, json);
     }
     let scratch = scratch_directory()?;
     each::run(subject, json, &|member, page| {

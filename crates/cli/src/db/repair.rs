@@ -10,6 +10,7 @@ use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;
 use highwater_client::code::{Code, Coded as _};
+use highwater_protect::counted;
 use highwater_sqlite::repair::{self};
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
@@ -58,7 +59,7 @@ pub fn rejoin(
     }
     let pushed = super::directory::push(file, timeout_s, client.nodes.as_ref(), json);
     if refused > 0 {
-        return Err(exit::with(exit::Status::Partly, format!("{refused} database(s) did not rejoin")));
+        return Err(exit::with(exit::Status::Partly, format!("{} did not rejoin", counted(refused, "database"))));
     }
     pushed
 }

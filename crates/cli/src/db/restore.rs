@@ -1,30 +1,157 @@
 //! Rebuilding a database from its stream, or a directory from the streams below a URL.
 
 use super::failure::failure;
-use super::holder::{self, Below};
-use super::list::explain_directory;
-use super::local::disk;
+use super::local::{absolute, connect_options, disk};
 use super::privacy::Privacy;
-use super::{files, whole};
+use super::selection::{self, Only, Selection, existed};
+use super::{captured, files, holder, list, oldest, protect, times, whole};
+use crate::addresses::has_database_extension;
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
 use highwater_api::databases::Database;
 use highwater_base::Millis;
-use highwater_client::code::{Code, Coded as _};
+use highwater_client::code::Code;
 use highwater_client::{Nodes, Options};
-use highwater_protect::files::Stored;
-use highwater_protect::record::FILES;
+use highwater_protect::counted;
+use highwater_protect::files::{PathKind, Selector};
+use highwater_sqlite::capture::{DirectoryStream, key_flag, quoted};
 use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::{self, RestoreMode};
 use serde_json::json;
-use std::collections::BTreeSet;
 use std::num::NonZeroU64;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-const RESTORE_ALL: &str = "To restore them all, end the target with a slash";
+#[derive(Debug, clap::Args)]
+#[group(skip)]
+pub struct Arguments {
+    /// URL of a database, of a directory, or of a path in that
+    url: String,
+    /// Where to restore it; nothing there is replaced
+    #[arg(value_name = "PATH")]
+    file: PathBuf,
+    /// Write a plain SQLite file that is not bound to the stream and can never claim it
+    #[arg(long)]
+    detached: bool,
+    /// Restore the database as of this commit; implies --detached
+    #[arg(long, value_name = "N")]
+    commit: Option<NonZeroU64>,
+    /// Restore the last commit made by this time, such as "2026-03-01 14:30" (UTC), 2026-03-01T14:30:00+01:00 or "10m ago"; implies --detached
+    #[arg(long, value_name = "TIME", value_parser = times::restore_time, conflicts_with = "commit")]
+    at: Option<Millis>,
+    /// Of a directory, restore only this file or folder, or what matches, such as media/a.jpg or '*.jpg'
+    #[arg(long, value_name = "NAME", conflicts_with = "commit")]
+    only: Option<PathBuf>,
+    /// Print the result as JSON
+    #[arg(long)]
+    json: bool,
+}
+
+pub(super) fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
+    let url = &arguments.url;
+    holder::of(url, None).contact()?;
+    restore_any(arguments, nodes).map_err(|error| oldest::explain(error, url, arguments.at, nodes))
+}
+
+/// Tries first what the target's name suggests. A key may be limited to one database, and then allows no listing.
+fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
+    let &Arguments { ref url, ref file, detached, commit, at, ref only, json } = arguments;
+    let is_directory = protect::is_directory(file) || only.is_some();
+    if is_directory && commit.is_none() {
+        match list::below(url, nodes.cloned()) {
+            Ok(below) if below.is_directory() => return restore_listed(arguments, below, nodes),
+            Err(error) if file.is_dir() || only.is_some() => return Err(error),
+            Ok(_) if only.is_some() => {
+                let text = format!("--only needs a protected directory, and there is none at {url}");
+                return Err(exit::coded(Code::NotFound, text));
+            }
+            // Without the listing, a stored directory would be reported as missing.
+            Err(error) if exit::is(&error, Status::Later) => return Err(error),
+            // One database may be restored to a name that ends with a slash, also with a key for it alone.
+            Err(error) => list::warn_of_failure(url, &error),
+            Ok(below) if below.is_database => {}
+            Ok(below) => match selection::split(url, nodes) {
+                Some((above, path)) => return restore_inside(arguments, above, path, nodes),
+                None => drop(whole::check(url, &below.members(), nodes)?),
+            },
+        }
+    }
+    // A bound file is for the extension, which cannot use a bucket.
+    let latest =
+        if detached || !holder::of(url, nodes).has_server() { RestoreMode::Detached } else { RestoreMode::Bound };
+    let mode = commit.map_or(at.map_or(latest, RestoreMode::At), RestoreMode::Commit);
+    let Err(error) = database(url, &absolute(file)?, mode, connect_options(nodes), json) else { return Ok(()) };
+    if captured::is_captured(file) {
+        warn_of_live_target(url, file, at);
+    }
+    if exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
+        return Err(error);
+    }
+    let Some(below) = list::below(url, nodes.cloned()).ok().filter(|below| !below.is_database) else {
+        return Err(error);
+    };
+    // A script that expects one database under that name must not get a directory.
+    let expects_database = commit.is_some() || file.is_file() || has_database_extension(&file.to_string_lossy());
+    if below.is_directory() && expects_database {
+        let text =
+            format!("{url} is a directory. To restore it all, end the target with a slash, and give no --commit");
+        return Err(exit::coded(Code::NotFound, text));
+    }
+    match selection::split(url, nodes) {
+        Some((above, path)) if commit.is_none() && !below.has_files() => restore_inside(arguments, above, path, nodes),
+        _ if below.is_directory() => restore_listed(arguments, below, nodes),
+        _ => Err(error),
+    }
+}
+
+fn restore_listed(arguments: &Arguments, below: holder::Below, nodes: Option<&Nodes>) -> Result<()> {
+    let url = arguments.url.trim_end_matches('/');
+    let has_own_start = below.other_streams.iter().flatten().any(|it| format!("/{it}") == DirectoryStream::SUFFIX);
+    if !below.has_files()
+        && !has_own_start
+        && let Some((above, path)) = selection::split(url, nodes)
+    {
+        eprintln!(
+            "highwater: warning: this restores only databases. For the files beside them too, run `highwater restore {} copy/ --only {}{}`",
+            quoted(above),
+            quoted(path.display()),
+            key_flag(url)
+        );
+    }
+    let only = Only::read(url, &arguments.only.clone().unwrap_or_default(), nodes)?;
+    let selection = Selection::read(url, below, &only, arguments.at, nodes)?;
+    directory(url, selection, &only, &arguments.file, nodes, arguments.json)
+}
+
+/// Restores one path of the directory at `url` as the target, or a file into a target that is a directory.
+fn restore_inside(arguments: &Arguments, url: &str, from: PathBuf, nodes: Option<&Nodes>) -> Result<()> {
+    let Arguments { file, at, json, .. } = arguments;
+    let only = Only { typed: from.clone(), readings: vec![Selector::Path(from.clone())] };
+    let selection = Selection::read(url, list::below(url, nodes.cloned())?, &only, *at, nodes)?;
+    let first = selection.files.as_ref().and_then(|files| files.list(&selection.only).next());
+    let (root, to) = if first.is_none_or(|listed| listed.kind == PathKind::Folder) {
+        (file.clone(), None)
+    } else if protect::is_directory(file) {
+        (file.clone(), from.file_name())
+    } else {
+        (std::path::absolute(file.with_file_name("."))?, file.file_name())
+    };
+    let renamed = Selector::Renamed { to: to.unwrap_or_default().into(), from };
+    directory(url, Selection { only: renamed, ..selection }, &only, &root, nodes, *json)
+}
+
+fn warn_of_live_target(url: &str, target: &Path, at: Option<Millis>) {
+    eprintln!(
+        "highwater: warning: {} is in use by `protect`, and a restore replaces nothing in it. To take all of it back \
+         to an earlier time, run `highwater db rollback {} --at {}{}`, and start again",
+        target.display(),
+        quoted(url),
+        times::show(at).unwrap_or("TIME".to_owned()),
+        key_flag(url)
+    );
+}
 
 /// A bucket's head takes two requests, which run beside those for the file's permissions.
 fn read_privacy_and_head(url: &str, file: &Path, nodes: Option<Nodes>) -> Result<Privacy> {
@@ -36,14 +163,12 @@ fn read_privacy_and_head(url: &str, file: &Path, nodes: Option<Nodes>) -> Result
 }
 
 /// Restores the database of the stream at `url` to `file`.
-pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, json: bool) -> Result<()> {
+fn database(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, json: bool) -> Result<()> {
     let begun = Instant::now();
     let mut progress = Progress::new("restoring");
     let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let nodes = client.nodes.clone();
-    let privacy = read_privacy_and_head(url, file, nodes.clone())?;
-    let restored = restore::restore_recent(&disk(), url, file, mode, client, &mut report)
-        .map_err(|error| explain_directory(exit::of(error), url, nodes.clone(), RESTORE_ALL))?;
+    let privacy = read_privacy_and_head(url, file, client.nodes.clone())?;
+    let restored = restore::restore_recent(&disk(), url, file, mode, client, &mut report).map_err(exit::of)?;
     drop(progress);
     if mode != RestoreMode::Bound {
         privacy.keep_journal_mode(file);
@@ -69,12 +194,12 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
         println!("skipped an incomplete, unacknowledged commit at the end of the stream");
     }
     if let RestoreMode::At(time) = mode {
-        println!("that is the last commit made by {}", super::times::show(Some(time)).unwrap_or_default());
+        println!("that is the last commit made by {}", times::show(Some(time)).unwrap_or_default());
     }
     if mode == RestoreMode::Bound {
         println!(
             "retention is {}; change it with `highwater db retention`",
-            super::times::show_window(highwater_sqlite::settings::retention_ms(&*disk(), file))
+            times::show_window(highwater_sqlite::settings::retention_ms(&*disk(), file))
         );
         println!(
             "the first write claims the stream and fences its current writer; until then the file follows the stream"
@@ -85,67 +210,17 @@ pub fn run(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, js
     Ok(())
 }
 
-/// Restores each database as a plain file, and then the other files, at and below `only`. One that fails does not stop the others.
-pub fn directory(
+/// Restores each database as a plain file, and then the other files. One that fails does not stop the others.
+fn directory(
     url: &str,
-    mut below: Below,
-    (root, only): (&Path, &Path),
-    mut at: Option<Millis>,
+    selection: Selection,
+    wanted: &Only,
+    root: &Path,
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let only = only.strip_prefix(".").unwrap_or(only);
-    let mut lost = whole::check(url, &below.members(), nodes)?;
-    lost.retain(|member| member == FILES || Path::new(member).starts_with(only));
-    let mut stored = match below.has_files().then(|| Stored::salvage(url, &files::options(nodes))).transpose() {
-        // The catalog's root is lost or corrupt, which costs no database.
-        Err(error) if error.kind() == Code::Rejected => {
-            eprintln!("highwater: the other files: {error}");
-            lost.insert(FILES.to_owned());
-            None
-        }
-        stored => stored.map_err(failure)?.flatten(),
-    };
-    let mut is_last_whole = false;
-    if let Some((latest, time)) = stored.as_ref().zip(at) {
-        is_last_whole = latest.contents().whole_time_ms == Some(time.0);
-        let past = match latest.at(time.0) {
-            Err(error) if error.kind() == Code::Damaged => {
-                eprintln!("highwater: the other files: {error}");
-                lost.insert(FILES.to_owned());
-                None
-            }
-            Ok(None) => {
-                eprintln!("highwater: warning: the other files were not protected at that time");
-                None
-            }
-            past => past.map_err(failure)?,
-        };
-        at = past.as_ref().map(|(_, time_ms)| Millis(*time_ms)).or(at);
-        stored = past.map(|(past, _)| past);
-    }
-    for other in below.catalogs.iter().filter(|other| !other.is_empty()) {
-        eprintln!("highwater: warning: {other} has files, which only a restore of its own URL brings back");
-    }
-    below.databases.retain(|(name, _)| {
-        Path::new(name).starts_with(only) && !stored.as_ref().is_some_and(|it| it.is_deleted(name))
-    });
-    for name in super::renamed::old_names(url, at, nodes)? {
-        // `--only` can still ask for it by name.
-        if only != Path::new(&name) && Path::new(&name).starts_with(only) {
-            eprintln!("highwater: {name} is left out, because the program has renamed it");
-            below.databases.retain(|(other, _)| *other != name);
-        }
-    }
-    // A description can download as much as the restore itself.
-    let holder = super::holder::of(url, nodes);
-    if at.is_some() || has_clash(&below) {
-        holder.describe(&mut below.databases);
-    }
-    for name in displaced(&below, at) {
-        eprintln!("highwater: warning: {name} is left out, because a later database or folder has taken its name");
-        below.databases.retain(|(other, _)| *other != name);
-    }
+    let Selection { only, databases: mut selected, files: stored, at, lost, is_last_whole } = selection;
+    let holder = holder::of(url, nodes);
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
     let restore_one = |name: &str, file: &Path, mode: RestoreMode| -> Result<u64> {
         let parent = file.parent().unwrap_or(root);
@@ -167,9 +242,9 @@ pub fn directory(
     let mut results = Vec::new();
     let (mut failed, mut newer) = (0, 0);
     let leave_out = |name: &str| eprintln!("highwater: {name} is left out, because it had no commit yet");
-    for entry in &mut below.databases {
+    for entry in &mut selected {
         let (name, database) = &*entry;
-        let file = std::path::absolute(root.join(name))?;
+        let file = std::path::absolute(root.join(only.destination(name.as_ref()).unwrap_or_default()))?;
         if !existed(database, at) {
             leave_out(name);
             continue;
@@ -201,9 +276,14 @@ pub fn directory(
             }
         }
     }
-    let databases = below.databases.iter().filter(|(_, database)| existed(database, at));
+    let databases = selected.iter().filter(|(_, database)| existed(database, at));
     let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
-    let report = stored.map(|stored| stored.restore(root, only, &databases)).transpose().map_err(failure)?;
+    let report = stored.map(|stored| stored.restore_selected(root, &only, &databases)).transpose().map_err(failure)?;
+    let is_live = highwater_protect::files::Status::of(root).is_some()
+        || databases.iter().any(|name| captured::is_captured(&root.join(name)));
+    if is_live && (wanted.is_everything() || failed > 0 || report.as_ref().is_some_and(|it| !it.problems.is_empty())) {
+        warn_of_live_target(url, root, at);
+    }
     let mut page = json!({ "databases": results, "lost": lost });
     if let Some(report) = &report {
         files::print_problems(report);
@@ -220,22 +300,30 @@ pub fn directory(
     if json {
         output::json(&page)?;
     } else if let Some(report) = &report {
-        println!("{} holds {} other path(s)", root.display(), report.paths.saturating_sub(report.problems.len()));
+        println!(
+            "{} holds {}",
+            root.display(),
+            counted(report.paths.saturating_sub(report.problems.len()), "other stored path")
+        );
     }
     let report = report.unwrap_or_default();
-    match (failed, below.databases.len()) {
-        _ if !only.as_os_str().is_empty() && databases.is_empty() && report.paths == 0 => {
-            let text = format!("{url} has no {}. If it was deleted, add --at", only.display());
-            Err(exit::coded(Code::NotFound, text))
+    match (failed, selected.len()) {
+        _ if !wanted.is_everything() && databases.is_empty() && report.paths == 0 && report.pending.is_empty() => {
+            Err(wanted.not_found(url, at))
         }
         (0, _) if !report.problems.is_empty() || !report.pending.is_empty() => {
             let count = report.problems.len() + report.pending.len();
-            Err(exit::with(Status::Partly, format!("{count} path(s) were not restored, or only in an earlier version")))
+            Err(exit::with(
+                Status::Partly,
+                format!("{} could not be restored, or only in an earlier version", counted(count, "path")),
+            ))
         }
         (0, _) if !lost.is_empty() || report.damage.is_some() => {
             Err(exit::with(Status::Partly, "only the intact part of the directory was restored"))
         }
-        (0, _) if newer > 0 => Err(exit::with(Status::Partly, format!("{newer} database(s) are newer than the files"))),
+        (0, _) if newer > 0 => {
+            Err(exit::with(Status::Partly, format!("the files are older than {}", counted(newer, "database"))))
+        }
         (0, _) => Ok(()),
         (failed, all) if failed == all && report.paths <= report.problems.len() => {
             Err(exit::with(Status::Failed, "no database was restored"))
@@ -248,36 +336,4 @@ pub fn directory(
 fn oldest_commit_after(database: &Database, at: Option<Millis>) -> Option<NonZeroU64> {
     let oldest = database.contents.as_ref()?.oldest.as_ref()?;
     if oldest.time_ms? > at?.0 { NonZeroU64::new(oldest.commit) } else { None }
-}
-
-/// Whether one database has the name of another's folder.
-fn has_clash(below: &Below) -> bool {
-    let names = BTreeSet::from_iter(below.databases.iter().map(|(name, _)| Path::new(name)));
-    names.iter().any(|name| name.ancestors().skip(1).any(|folder| names.contains(folder)))
-}
-
-/// A stream outlives its database, so a name can have been both a database and a folder of databases. Returns the
-/// databases of whichever was written earlier, as a start of `protect` decides it.
-fn displaced(below: &Below, at: Option<Millis>) -> Vec<String> {
-    let last_commit_ms = |database: &Database| database.contents.as_ref()?.last.as_ref()?.time_ms;
-    let existing = below.databases.iter().filter(|(_, database)| existed(database, at));
-    let times = Vec::from_iter(existing.map(|(name, database)| (name, last_commit_ms(database))));
-    let mut displaced = Vec::new();
-    for (name, time_ms) in &times {
-        let folder = format!("{name}/");
-        let inside = Vec::from_iter(times.iter().filter(|(other, _)| other.starts_with(&folder)));
-        if inside.iter().any(|(_, other_ms)| other_ms >= time_ms) {
-            displaced.push((*name).clone());
-        } else {
-            displaced.extend(inside.into_iter().map(|(other, _)| (*other).clone()));
-        }
-    }
-    displaced
-}
-
-/// `false` only if its first commit is known to be later. History that retention has removed is an error instead.
-pub(super) fn existed(database: &Database, at: Option<Millis>) -> bool {
-    let Some(contents) = &database.contents else { return true };
-    let first_ms = contents.oldest.as_ref().filter(|oldest| oldest.commit <= 1).and_then(|first| first.time_ms);
-    contents.last.is_some() && first_ms.zip(at).is_none_or(|(first_ms, at)| first_ms <= at.0)
 }

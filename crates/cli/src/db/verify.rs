@@ -1,8 +1,8 @@
 //! Comparing a database with its stream.
 
-use super::captured;
 use super::each::Page;
 use super::local::{connect_options, disk};
+use super::{captured, status};
 use crate::exit::{self, Status};
 use crate::output::Progress;
 use crate::scratch;
@@ -10,14 +10,16 @@ use anyhow::Result;
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded};
 use highwater_sqlite::engine::OpenError;
-use highwater_sqlite::replicator::ConnectOptions;
-use highwater_sqlite::restore::{RestoreMode, RestoreProgress, restore_as};
+use highwater_sqlite::restore::{RestoreMode, RestoreProgress, Restored, restore_as};
 use highwater_sqlite::snapshot;
-use highwater_sqlite::verify::{self, VerifyError};
+use highwater_sqlite::verify::{self, Verified, VerifyError};
 use serde_json::json;
 use std::path::Path;
+use std::time::Duration;
 
 const LISTED_PAGES_MAX: usize = 20;
+/// After this long without a commit, a running capture has written every commit to its mirror.
+const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 /// The verdict is "not protected" from here until the repair.
 fn request_repair(file: &Path, error: &impl Coded) {
@@ -32,31 +34,70 @@ fn request_repair(file: &Path, error: &impl Coded) {
     }
 }
 
-/// A database that is being written cannot be compared, but damage to its stream must still be found.
-fn check_stream(file: &Path, url: &str, nodes: Option<&Nodes>) -> Result<()> {
+/// Verifies a captured database that is written without a pause, and so has no state to compare page by page.
+///
+/// Each commit carries a checksum of the whole database, which the restore checks.
+fn verify_busy(file: &Path, url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Result<()> {
+    let acknowledged = status::read(file)?.status.commits.acknowledged;
     let scratch = scratch::private_directory("highwater-db-")?;
     let mut progress = Progress::new("reading");
     let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
     let copy = scratch.path().join("copy.db");
     let restored = restore_as(&disk(), url, &copy, RestoreMode::Detached, connect_options(nodes), &mut report);
-    let commit = restored.inspect_err(|error| request_repair(file, error)).map_err(exit::of)?.lsn;
-    eprintln!("highwater: commit {commit} of {} can be restored, but the file is too busy to compare", file.display());
+    drop(progress);
+    let Restored { lsn, pages, .. } = restored.inspect_err(|error| request_repair(file, error)).map_err(exit::of)?;
+    let after = status::read(file)?;
+    if after.status.url != url {
+        let (path, bound) = (file.display().to_string(), after.status.url);
+        return Err(exit::of(VerifyError::OtherStream { path, bound, given: url.to_owned() }));
+    }
+    if lsn < acknowledged {
+        let error = VerifyError::Lost { found: lsn, acknowledged };
+        request_repair(file, &error);
+        return Err(exit::of(error));
+    }
+    // Only a healthy capture vouches for the file.
+    if let Some(reason) = after.unprotected_reason {
+        return Err(exit::coded(
+            Code::Busy,
+            format!("{} is being written, and is not protected: {reason}", file.display()),
+        ));
+    }
+    if page.is_json {
+        return page.set(&json!({
+            "path": file, "url": url, "acknowledged": acknowledged, "commit": lsn, "pages": pages, "different": 0,
+            "different_pages": [], "stopped": null, "compared": false,
+        }));
+    }
+    println!("commit {lsn} can be restored: {pages} pages, and every checksum matches");
+    println!("the file is being written, so it was not compared page by page");
     Ok(())
 }
 
-/// Compares `file` with the stream at `url`, page by page.
-pub(super) fn run(file: &Path, url: &str, client: ConnectOptions, page: &mut Page) -> Result<()> {
+/// The comparison, and the pages in which a captured file differs from its mirror. `None` if that is being written.
+fn compare(file: &Path, url: &str, nodes: Option<&Nodes>) -> Result<Option<(Verified, Vec<u32>)>> {
     let mut progress = Progress::new("comparing");
     let mut report = |at: RestoreProgress| progress.set(at.bytes, at.bytes_total);
-    let nodes = client.nodes.clone();
-    let verified = verify::verify_with(&disk(), &captured::bound(file), url, client, &mut report);
+    let verified = verify::verify_with(&disk(), &captured::bound(file), url, connect_options(nodes), &mut report);
     drop(progress);
     if matches!(verified, Err(VerifyError::Open(OpenError::Busy { .. }))) && captured::is_captured(file) {
-        check_stream(file, url, nodes.as_ref())?;
+        return Ok(None);
     }
-    let mut found = verified.inspect_err(|error| request_repair(file, error)).map_err(exit::of)?;
-    let uncaptured =
-        if found.different == 0 && captured::is_captured(file) { captured::differing_pages(file)? } else { Vec::new() };
+    let found = verified.inspect_err(|error| request_repair(file, error)).map_err(exit::of)?;
+    if found.different > 0 || !captured::is_captured(file) {
+        return Ok(Some((found, Vec::new())));
+    }
+    Ok(captured::differing_pages(file)?.map(|uncaptured| (found, uncaptured)))
+}
+
+/// Compares `file` with the stream at `url`, page by page.
+pub(super) fn run(file: &Path, url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Result<()> {
+    let mut compared = compare(file, url, nodes)?;
+    if compared.is_none() {
+        std::thread::sleep(SETTLING_TIME);
+        compared = compare(file, url, nodes)?;
+    }
+    let Some((mut found, uncaptured)) = compared else { return verify_busy(file, url, nodes, page) };
     found.different += uncaptured.len() as u64;
     found.different_pages.extend(uncaptured.iter().take(LISTED_PAGES_MAX));
     if page.is_json {

@@ -13,8 +13,8 @@ pub struct KeyArguments {
 
 #[derive(Debug, Args)]
 pub struct PointArguments {
-    /// Use the last off-site restore point up to this time, such as "2026-03-01 14:30" (UTC) or "10m ago". With
-    /// --database, restore the last commit up to it
+    /// Use the last state up to this time, such as "2026-03-01 14:30" (UTC) or "10m ago". Of an off-site backup that
+    /// is a restore point, or with --database a commit
     #[arg(long, value_name = "TIME", value_parser = crate::db::times::restore_time)]
     pub at: Option<Millis>,
     /// Use this restore point of `highwater backup list`

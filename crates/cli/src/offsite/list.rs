@@ -5,6 +5,7 @@ use crate::db::times;
 use crate::output;
 use anyhow::Result;
 use highwater_node::offsite::{Backup, Point};
+use highwater_sqlite::capture::quoted;
 use serde_json::json;
 use std::path::Path;
 
@@ -16,6 +17,12 @@ pub fn run(location: &str, key_file: Option<&Path>, json: bool) -> Result<()> {
         && let Err(error) = Backup::open(&bucket, *newest)
     {
         eprintln!("highwater: the newest restore point cannot be read: {error}");
+    }
+    if points.is_empty() {
+        let url = quoted(bucket.url());
+        eprintln!(
+            "highwater: no server has backed up there. For what `protect` stores, run `highwater db history {url}`"
+        );
     }
     let time = |point: &Point| times::show(Some(point.time)).unwrap_or_default();
     if json {

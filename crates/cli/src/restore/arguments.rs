@@ -8,10 +8,14 @@ use std::path::PathBuf;
 #[command(group(ArgGroup::new("item").args(["database", "stream", "queue"]).requires("result").conflicts_with("data")))]
 #[command(group(ArgGroup::new("result").args(["to", "into"]).requires("item").conflicts_with("data")))]
 pub struct RestoreArguments {
-    /// Backup directory, or the s3://, gs://, az:// or file:// URL of an off-site backup
+    /// The URL that `protect` was given. Without PATH, a server's backup directory or the URL of its off-site backup
+    #[arg(value_name = "URL")]
     pub backup: PathBuf,
+    /// Where to restore the directory, database or file; nothing there is replaced
+    #[arg(conflicts_with_all = ["data", "item"], required_unless_present_any = ["data", "item"])]
+    path: Option<PathBuf>,
     /// Data directory; must be empty or absent, or hold an interrupted restore
-    #[arg(long, required_unless_present = "item")]
+    #[arg(long)]
     pub data: Option<PathBuf>,
     #[command(flatten)]
     pub point: PointArguments,

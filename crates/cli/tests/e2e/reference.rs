@@ -37,8 +37,9 @@ fn index(command: &[&str], out: &mut String) {
         let example = example.trim().trim_start_matches("highwater ");
         out.push_str(&format!("| `{example}` | {about} | {flags} |\n"));
     }
-    let below = help.split_once("Commands:\n").map_or("", |(_, rest)| rest);
-    let names = below.lines().map_while(|line| line.strip_prefix("  ")?.split(' ').next());
+    let help = help.replace(" commands:\n", "Commands:\n");
+    let groups = help.split("Commands:\n").skip(1);
+    let names = groups.flat_map(|group| group.lines().map_while(|line| line.strip_prefix("  ")?.split(' ').next()));
     for name in names.filter(|name| *name != "help") {
         index(&[command, &[name]].concat(), out);
     }
@@ -230,6 +231,7 @@ fn databases(check: &mut Check, folder: &Path, server: &mut Server) {
     check.run("db rollback", &[&server.url("json/branch"), "--commit", "1", "--yes"], b"").ok();
     check.run("db delete", &[&server.url("json/branch"), "--yes"], b"").ok();
     check.run("db history", &[url], b"").ok();
+    check.run("ls", &[url], b"").ok();
     check.run("db set-url", &[text(old), url], b"").ok();
     check.run("db export-lost", &[text(&folder.join("copy.db"))], b"").ok();
 }

@@ -223,7 +223,8 @@ fn released_captures_continue_without_an_upload() {
         let shell = crate::content::SHELL;
         let protect = ["protect", "--files", "--leave-alone", "watched.db", &url, text(&folder)];
         let run = fixture.run("admin", &[&protect[..], &["--", "sh", "-ec", script, text(&folder), shell]].concat());
-        for words in ["continued 3 database(s)", "restored 0, uploading 0", "To switch back"] {
+        assert!(!run.stderr.contains("restored") && !run.stderr.contains("uploading"), "{}", run.stderr);
+        for words in ["continued 3 databases and", "To switch back"] {
             assert!(run.status == 0 && run.stderr.contains(words), "{words}: {}", run.stderr);
         }
         assert_eq!(journal_modes(), modes_before);

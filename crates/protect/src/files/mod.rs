@@ -31,17 +31,22 @@ mod system;
 mod tests;
 
 pub use local::folder::Status;
-pub use stored::{Contents, Copying, Report, Revision, Stored, Takeover, is_catalog};
+pub use stored::{
+    Contents, Copying, Listed, PathKind, Report, Revision, Selector, Stored, Takeover, Version, is_catalog,
+    set_retention_in,
+};
 
 pub(crate) use handover::Handover;
 pub(crate) use local::disk::Disk;
 pub(crate) use local::folder::request_repair;
 pub(crate) use opening::{Opening, Remembered};
+pub(crate) use reconcile::Amount;
 pub(crate) use running::{Members, Membership, Running};
 
 /// For the fuzzer: runs each of this module's parsers on `data`.
 #[doc(hidden)]
 pub fn check_decoding(data: &[u8]) {
     format::check_decoding(data);
+    crate::tree::glob::check(&String::from_utf8_lossy(data));
     assert!(local::mappings::parse(data).all(|mapping| mapping.path.is_absolute()));
 }

@@ -3,7 +3,7 @@
 use super::catalog::{Catalog, Change};
 use super::cut::Known;
 use super::damage;
-use super::entry::{Kind, Stat};
+use super::entry::{Content, Kind, Stat};
 use super::local::disk::Disk;
 use super::local::folder::Folder;
 use super::local::install::Install;
@@ -31,7 +31,24 @@ pub(crate) struct Reconciled {
     pub unstored: Vec<(Name, Stat)>,
     pub changes: Vec<Change>,
     pub lost: Vec<Name>,
-    pub restored: usize,
+    pub restored: Amount,
+}
+
+/// Some files or databases, and their size.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Amount {
+    pub count: usize,
+    pub bytes: u64,
+}
+
+impl Amount {
+    pub fn of(sizes: impl Iterator<Item = u64>) -> Self {
+        sizes.fold(Self::default(), |sum, bytes| sum.plus(Self { count: 1, bytes }))
+    }
+
+    pub fn plus(self, other: Self) -> Self {
+        Self { count: self.count + other.count, bytes: self.bytes + other.bytes }
+    }
 }
 
 pub(crate) struct Plan {
@@ -151,7 +168,8 @@ impl Plan {
         let replaced = self.with(Action::SetAside).filter(|name| disk.path(name).symlink_metadata().is_err());
         let missing = Vec::from_iter(self.with(Action::Restore).chain(replaced).filter_map(stored));
         let existing = Vec::from_iter(self.with(Action::RestoreAttributes).filter_map(stored));
-        let mut result = Reconciled { restored: missing.len(), ..Reconciled::default() };
+        let files = missing.iter().map(|(_, entry)| &entry.content).filter(|it| it.kind() != Kind::Directory);
+        let mut result = Reconciled { restored: Amount::of(files.map(Content::bytes)), ..Reconciled::default() };
         let written = Vec::from_iter(missing.iter().chain(&existing).map(|(name, _)| *name));
         let failures = Install::new(&disk.root, random()).run(store, options, missing, existing)?;
         if let Some((_, cause)) = failures.first_key_value() {

@@ -6,6 +6,7 @@ use crate::files::local::mappings;
 use crate::files::losses;
 use crate::files::name::Name;
 use crate::files::system::now_ms;
+use crate::words::counted;
 use highwater_client::code::Code;
 use highwater_sqlite::capture::Condition;
 use std::collections::BTreeMap;
@@ -46,8 +47,8 @@ impl Summary {
 
 fn condition(pending: &Pending, may_pause: bool) -> Option<Condition> {
     if let Some((name, why)) = pending.troubles.first_key_value() {
-        let count = pending.troubles.len();
-        let text = format!("{count} path(s) cannot be stored, such as {name}: {why}. Correct that, or use --exclude");
+        let count = counted(pending.troubles.len(), "path");
+        let text = format!("{count} cannot be stored, such as {name}: {why}. Correct that, or use --exclude");
         return Some(Condition::coded(Code::FilesUnreadable, text));
     }
     if let Some(name) = pending.busy().next() {
@@ -73,5 +74,5 @@ fn condition(pending: &Pending, may_pause: bool) -> Option<Condition> {
 }
 
 fn uploading(count: usize, name: &Name) -> Condition {
-    Condition::coded(Code::FilesPending, format!("{count} file(s) are still uploading, such as {name}"))
+    Condition::coded(Code::FilesPending, format!("still uploading {}, such as {name}", counted(count, "file")))
 }

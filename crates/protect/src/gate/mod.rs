@@ -73,9 +73,11 @@ impl Gates {
         self.gates.is_empty()
     }
 
-    pub fn open(&self, captures: Arc<Captures>, waits: Arc<Waits>) -> Result<()> {
+    /// Returns a description of each gate.
+    pub fn open(&self, captures: Arc<Captures>, waits: Arc<Waits>) -> Result<Vec<String>> {
+        let mut opened = Vec::new();
         if self.is_empty() {
-            return Ok(());
+            return Ok(opened);
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -87,14 +89,17 @@ impl Gates {
         let entered = runtime.enter();
         let holds = Arc::new(Holds::start(captures, waits, self.timeout, self.max_wait));
         for gate in &self.gates {
-            tokio::spawn(gate.clone().accept(gate.listen()?, holds.clone()));
+            let cannot_listen = Error::io(format!("the gate cannot listen on {}", gate.route.listen));
+            let (listener, address) = gate.socket.listen().map_err(cannot_listen)?;
+            tokio::spawn(gate.clone().accept(listener, holds.clone()));
+            opened.push(format!("the gate relays {address} to {}", gate.route.target));
         }
         drop(entered);
         std::thread::Builder::new()
             .name("gate".into())
             .spawn(move || runtime.block_on(std::future::pending::<()>()))
             .map_err(Error::no_thread)?;
-        Ok(())
+        Ok(opened)
     }
 
     /// Refuses new connections. With `drains`, it waits for the last responses of an application that has exited.
@@ -124,13 +129,6 @@ impl Gate {
             limit_warning: Warning::default(),
             target_warning: Warning::default(),
         })
-    }
-
-    fn listen(&self) -> Result<Listener> {
-        let (listener, address) =
-            self.socket.listen().map_err(Error::io(format!("the gate cannot listen on {}", self.route.listen)))?;
-        log!("the gate relays {address} to {}", self.route.target);
-        Ok(listener)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -101,7 +101,8 @@ pub(crate) struct Ownership {
     remote: Remote,
     deployment: Option<String>,
     options: Options,
-    contact: Contact,
+    pub contact: Contact,
+    pub directory_name: OnceLock<String>,
     /// During a start with `--gate-max-wait`: the first request has timed out, and no later one has had a response.
     pub has_hung: AtomicBool,
     pub ahead: ReadAhead,
@@ -122,6 +123,7 @@ impl Ownership {
             has_hung: false.into(),
             ahead: ReadAhead::default(),
             starts: OnceLock::new(),
+            directory_name: OnceLock::new(),
             state: Mutex::default(),
         }
     }
@@ -223,9 +225,9 @@ impl Ownership {
         Ok(None)
     }
 
-    /// The host of the start before this one.
+    /// The host of the start before this one, if that was another.
     pub fn earlier_host(&self) -> Option<String> {
-        self.state.locked().seen.as_ref()?.0.host.clone()
+        self.state.locked().seen.as_ref()?.0.host.clone().filter(|host| *host != host_name())
     }
 
     /// Notes a database that is ready to claim. With `is_transfer`, its stream has nothing of it yet.
@@ -263,6 +265,7 @@ impl Ownership {
         };
         let mut record = before.clone();
         record.host = Some(host_name());
+        record.directory = self.directory_name.get().cloned();
         record.transfers.clone_from(&state.transfers);
         record.moving_from = None;
         if let Some(rollback) = &mut record.rollback {

@@ -1,13 +1,13 @@
 //! What a start checks before it touches a database, so that a mistake fences no other machine.
 
 use super::outage::outlast;
-use super::{ahead, directory, empty};
+use super::{ahead, directory, empty, exclusions};
 use crate::config::{Catalog, Config, Contact, IfEmpty, Target};
 use crate::error::{Error, Result};
 use crate::member::{Directory, Named};
 use crate::ownership::Ownership;
 use crate::tree::classify::{has_stream, is_database};
-use crate::tree::exclude::is_excluded;
+use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, names};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
@@ -65,9 +65,14 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
     }
     if let Some(excluded) = excluded {
         let is_new = directory::is_new(&config.path);
-        let tree = directory::open(&config.path, excluded)?;
+        let root = directory::create(&config.path)?;
         let ownership = checked.ownerships[0].clone();
-        checked.directory = Some(Directory { root: tree.root.clone(), excluded: excluded.clone(), ownership, is_new });
+        if let Some(name) = config.path.file_name().or(root.file_name()) {
+            ownership.directory_name.get_or_init(|| name.to_string_lossy().into_owned());
+        }
+        let excluded = exclusions::decide(config, catalog, excluded, ownership.contact)?;
+        let tree = directory::open(root, &excluded)?;
+        checked.directory = Some(Directory { root: tree.root.clone(), excluded, ownership, is_new });
         checked.tree = Some(tree);
     }
     if excluded.is_none()
@@ -95,7 +100,7 @@ fn require_databases(config: &Config, catalog: &dyn Catalog, named: &[Named]) ->
     }
     let Target::Directory { excluded } = &config.target else { return Ok(()) };
     if let Ok(root) = config.path.canonicalize() {
-        let found = Tree::new(OsFiles::default(), root, excluded).scan(&|_| false)?;
+        let found = Tree::new(OsFiles::default(), root, &Exclusions::plain(excluded)).scan(&|_| false)?;
         if !found.databases.is_empty() || !found.captured.is_empty() {
             return Ok(());
         }

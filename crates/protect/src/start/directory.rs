@@ -14,6 +14,7 @@ use crate::record::{FILES, describe_loss};
 use crate::roster::Roster;
 use crate::tree::Tree;
 use crate::tree::classify::{CAPTURE_SUFFIX, has_stream};
+use crate::tree::exclude::Exclusions;
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{DirectoryStream, Started, WriterRecord, awaits_first_upload, create_directories};
@@ -36,10 +37,14 @@ pub(super) fn is_new(path: &Path) -> bool {
     found.uid() == 0 && found.mode() & 0o7777 == 0o755 && path.read_dir().is_ok_and(is_empty)
 }
 
-pub(super) fn open(path: &Path, excluded: &[String]) -> Result<Tree<OsFiles>> {
+/// Returns the canonical path.
+pub(super) fn create(path: &Path) -> Result<PathBuf> {
     let cannot_open = Error::io(format!("cannot open the directory {}", path.display()));
     create_directories(path).map_err(&cannot_open)?;
-    let root = path.canonicalize().map_err(cannot_open)?;
+    path.canonicalize().map_err(cannot_open)
+}
+
+pub(super) fn open(root: PathBuf, excluded: &Exclusions) -> Result<Tree<OsFiles>> {
     let watcher =
         Watcher::new().map_err(Error::io("cannot watch the directory; raise fs.inotify.max_user_instances"))?;
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);

@@ -5,6 +5,7 @@ mod checks;
 mod clashes;
 mod directory;
 mod empty;
+mod exclusions;
 mod moved;
 mod outage;
 mod summary;
@@ -16,7 +17,7 @@ pub(crate) use checks::{Checked, check};
 use crate::config::{Catalog, Config};
 use crate::error::{Error, Result};
 use crate::files::{Handover, Opening};
-use crate::member::{Database, Launch, Launcher, Named};
+use crate::member::{Database, Directory, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
 use crate::record::report_damaged_database;
 use crate::roster::Roster;
@@ -29,7 +30,6 @@ use highwater_client::code::{Code, Coded as _};
 use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload};
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -103,28 +103,21 @@ pub(crate) fn run(
     }
     let (found, named): (Vec<_>, Vec<_>) = start.databases().into_iter().partition(|it| it.name.is_in_directory());
     for database in named {
-        let Named { url, file, ownership, .. } = &database.name;
-        announce(file, &summary::of_file(database.capture.started(), url), ownership);
+        let ownership = &database.name.ownership;
+        announce(&summary::of_file(&database), ownership);
         if database.capture.started() == Started::Empty {
             ownership.check_again_at_claim();
         }
     }
-    let has_only_files = found.is_empty() && files.as_ref().is_some_and(Opening::has_stored_files);
-    if let Some(directory) = directory
-        && !has_only_files
-    {
-        let all = Vec::from_iter(found.iter().map(|database| database.capture.started()));
-        announce(&directory.root, &summary::of_directory(&all, &directory.ownership.url), &directory.ownership);
-    }
-    if let Some(files) = &files {
-        files.announce();
+    if let Some(Directory { ownership, .. }) = directory {
+        announce(&summary::of_directory(&found, files.as_ref(), &ownership.url), &ownership);
     }
     Ok(Ready { tree, files, ownerships, ..ready })
 }
 
-fn announce(path: &Path, summary: &str, ownership: &Ownership) {
+fn announce(summary: &str, ownership: &Ownership) {
     let earlier = ownership.earlier_host().map(|host| format!(". It takes over from the host {host}"));
-    log!("{}: {summary}{}", path.display(), earlier.unwrap_or_default());
+    note!("{summary}{}", earlier.unwrap_or_default());
 }
 
 impl Start<'_> {

@@ -8,6 +8,7 @@ use crate::error::Error;
 use crate::platform;
 use descendants::Descendants;
 use highwater_base::Lock as _;
+use highwater_sqlite::capture::quoted;
 use rustix::process::{Pid, Signal, WaitOptions};
 use std::ffi::{OsString, c_int};
 use std::io;
@@ -132,7 +133,7 @@ impl Supervisor {
             Ok(child) => child.id() as libc::pid_t,
             Err(error) => {
                 *phase = Phase::Finishing;
-                log!("cannot run {}: {error}", words[0].display());
+                report_unrunnable(words[0].as_ref(), &error);
                 return if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { CANNOT_EXECUTE };
             }
         };
@@ -141,13 +142,13 @@ impl Supervisor {
         let status = wait_for(pid);
         let ended = std::mem::replace(&mut *self.phase.locked(), Phase::Finishing);
         // A command that ends by itself may have started a daemon on purpose.
-        if let Phase::Running(_, descendants) = ended
-            && (descendants.were_terminated()
-                || IS_STOPPING.load(Ordering::SeqCst)
-                || status.signal().is_some()
-                || must_stop())
-        {
-            stop(descendants);
+        if let Phase::Running(_, mut descendants) = ended {
+            if descendants.were_terminated() || IS_STOPPING.load(Ordering::SeqCst) || status.signal().is_some() {
+                stop(descendants);
+            } else if must_stop() {
+                warn_of_daemon(&words[0], &mut descendants);
+                stop(descendants);
+            }
         }
         status.code().unwrap_or_else(|| SIGNALLED + status.signal().unwrap_or_default())
     }
@@ -169,9 +170,35 @@ pub(crate) fn exit_if_missing(words: &[OsString]) {
             .is_some_and(|path| std::env::split_paths(&path).all(|it| is_missing(&it.join(program))))
     };
     if is_missing {
-        log!("cannot run {}: {}", program.display(), io::Error::from_raw_os_error(libc::ENOENT));
+        report_unrunnable(program, &io::Error::from_raw_os_error(libc::ENOENT));
         std::process::exit(NOT_FOUND);
     }
+}
+
+fn report_unrunnable(program: &Path, error: &io::Error) {
+    let program = program.to_string_lossy();
+    if error.kind() == io::ErrorKind::NotFound && program.contains(' ') {
+        let line = quoted(&program);
+        log!("cannot run {program}: {error}. Remove the quotes around the command, or use `-- sh -c {line}`");
+    } else {
+        log!("cannot run {program}: {error}");
+    }
+}
+
+fn warn_of_daemon(program: &OsString, descendants: &mut Descendants) {
+    reap();
+    let has_survivors = descendants.refresh();
+    if has_survivors {
+        log!(
+            "warning: {} has ended, and the processes that it has left in the background are stopped. If it runs as a \
+             daemon, start it in the foreground",
+            program.display()
+        );
+    }
+}
+
+fn reap() {
+    while let Ok(Some(_)) = rustix::process::wait(WaitOptions::NOHANG) {}
 }
 
 fn stop(mut descendants: Descendants) {
@@ -180,7 +207,7 @@ fn stop(mut descendants: Descendants) {
     descendants.signal(None, Signal::TERM);
     // A process that hangs in the kernel must not keep pending commits from being sent.
     while started.elapsed() < 2 * STOP_GRACE {
-        while let Ok(Some(_)) = rustix::process::wait(WaitOptions::NOHANG) {}
+        reap();
         if !descendants.refresh() {
             return;
         }

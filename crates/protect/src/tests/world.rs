@@ -10,6 +10,7 @@ use crate::error::{Error, Result};
 use crate::machine::{Decision, Input, Member, Origin, Round, TICK_MS};
 use crate::tree::Tree;
 use crate::tree::classify::with_suffix;
+use crate::tree::exclude::Exclusions;
 use highwater_base::Random as _;
 use highwater_objects::memory::{Conditions, MemoryStore};
 use highwater_sqlite::capture::hold::{self, Hold};
@@ -168,7 +169,7 @@ impl World {
         let disk = files.disk.clone();
         let program = Program::install(seed, &mut disk.borrow_mut());
         let store = Arc::new(MemoryStore::new(seed, Conditions::Enforced));
-        let mut tree = Tree::new(files, ROOT.into(), &[EXCLUDED.to_owned()]);
+        let mut tree = Tree::new(files, ROOT.into(), &Exclusions::plain(&[EXCLUDED.to_owned()]));
         tree.foreign.insert(Path::new(ROOT).join(NESTED));
         let found = tree.scan(&|_| false).expect("it can be read");
         let databases = tree.account(&BTreeSet::new(), found);
@@ -341,7 +342,8 @@ impl World {
     /// A database must be a member, or fail the verdict. Any other file must be in the list of `db status`.
     fn check_paths(&self) -> Checked {
         let outside = SharedDisk { disk: self.disk.clone(), is_outside: true };
-        let listed = Tree::new(outside, ROOT.into(), &[]).scan(&|_| false).expect("it can be read").uncovered;
+        let listed =
+            Tree::new(outside, ROOT.into(), &Exclusions::default()).scan(&|_| false).expect("it can be read").uncovered;
         let gaps = BTreeSet::from_iter(self.driver.tree.iter().flat_map(Tree::gaps).map(|(path, _)| path));
         let disk = self.disk.borrow();
         for (path, inode) in &disk.files {

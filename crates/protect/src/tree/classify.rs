@@ -21,7 +21,7 @@ const PAGES: usize = 28;
 const PAGES_VALID_FOR: usize = 92;
 
 pub(super) const WAL_SUFFIXES: [&str; 2] = ["-wal", "-shm"];
-pub(super) const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
+pub(crate) const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 pub(crate) const CAPTURE_SUFFIX: &str = "-capture";
 pub(super) const EXTENSION_SUFFIX: &str = "-highwater";
 pub(crate) const DIRECTORY_RECORD: &str = "directory.json";
@@ -202,7 +202,7 @@ pub(crate) fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
     name.into()
 }
 
-pub(super) fn without_suffix(path: &Path, suffix: &str) -> Option<PathBuf> {
+pub(crate) fn without_suffix(path: &Path, suffix: &str) -> Option<PathBuf> {
     let stem = path.as_os_str().as_bytes().strip_suffix(suffix.as_bytes())?;
     (!stem.ends_with(b"/")).then(|| OsStr::from_bytes(stem).into())
 }

@@ -1,13 +1,50 @@
 //! The patterns of `--exclude`.
 
-use std::ffi::{CString, OsStr};
-use std::os::unix::ffi::OsStrExt as _;
+use super::classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES};
+use super::glob::{glob_matches, path_matches};
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+
+/// What a run leaves out.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Exclusions {
+    /// The patterns as they were given.
+    #[serde(rename = "excluded")]
+    pub plain: Vec<String>,
+    /// Their [further readings](super::readings), each with the stored paths that it must not match.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub readings: BTreeMap<String, BTreeSet<String>>,
+}
+
+impl Exclusions {
+    pub fn plain(patterns: &[String]) -> Self {
+        Self { plain: patterns.to_vec(), readings: BTreeMap::new() }
+    }
+
+    pub fn matches(&self, relative: &Path) -> bool {
+        let is_read =
+            |path| self.readings.iter().any(|(reading, kept)| path_matches(reading, path) && !is_kept(kept, path));
+        is_excluded(&self.plain, relative) || with_folders(relative).any(is_read)
+    }
+}
+
+/// A database is protected only together with the files beside it.
+fn is_kept(kept: &BTreeSet<String>, path: &Path) -> bool {
+    let path = path.to_string_lossy();
+    let suffixes = SQLITE_SUFFIXES.into_iter().chain([CAPTURE_SUFFIX, ""]);
+    suffixes.filter_map(|suffix| path.strip_suffix(suffix)).any(|name| kept.contains(name))
+}
+
+/// The path, and the folders between it and the root.
+pub(crate) fn with_folders(relative: &Path) -> impl Iterator<Item = &Path> {
+    relative.ancestors().filter(|path| !path.as_os_str().is_empty())
+}
 
 /// A pattern with a slash matches a path from the root, and any other matches a name at any depth.
 pub(crate) fn is_excluded(patterns: &[String], relative: &Path) -> bool {
-    let mut paths = relative.ancestors().filter(|path| !path.as_os_str().is_empty());
-    paths.any(|path| patterns.iter().any(|pattern| matches(pattern, path)))
+    with_folders(relative).any(|path| patterns.iter().any(|pattern| matches(pattern, path)))
 }
 
 fn matches(pattern: &str, path: &Path) -> bool {
@@ -17,12 +54,6 @@ fn matches(pattern: &str, path: &Path) -> bool {
         None if pattern.contains('/') => glob_matches(pattern, path.as_os_str()),
         None => path.file_name().is_some_and(|name| glob_matches(pattern, name)),
     }
-}
-
-fn glob_matches(pattern: &str, text: &OsStr) -> bool {
-    let (Ok(pattern), Ok(text)) = (CString::new(pattern), CString::new(text.as_bytes())) else { return false };
-    // SAFETY: both strings are terminated and outlive the call.
-    unsafe { libc::fnmatch(pattern.as_ptr(), text.as_ptr(), libc::FNM_PATHNAME) == 0 }
 }
 
 #[cfg(test)]

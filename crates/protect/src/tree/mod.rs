@@ -3,6 +3,8 @@
 pub(crate) mod classify;
 pub(crate) mod exclude;
 pub(crate) mod files;
+pub(crate) mod glob;
+pub(crate) mod readings;
 mod stored;
 pub(crate) mod walk;
 
@@ -12,6 +14,7 @@ use crate::error::{Error, Result};
 use crate::machine::Changes;
 use crate::platform::Watch;
 use classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, WAL_SUFFIXES, with_suffix, without_suffix};
+use exclude::Exclusions;
 use files::{Files, Kind};
 use highwater_base::planted::{Bug, active};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,7 +31,7 @@ pub(crate) struct Tree<F> {
     files: F,
     pub root: PathBuf,
     identity: Option<(u64, u64)>,
-    excluded: Vec<String>,
+    excluded: Exclusions,
     /// The files and folders whose streams belong to other applications.
     pub foreign: BTreeSet<PathBuf>,
     /// The paths that are gaps, or can become one without an event.
@@ -52,12 +55,12 @@ pub(crate) struct Tree<F> {
 
 impl<F: Files> Tree<F> {
     /// `root` exists and is canonical.
-    pub fn new(files: F, root: PathBuf, excluded: &[String]) -> Self {
+    pub fn new(files: F, root: PathBuf, excluded: &Exclusions) -> Self {
         Self {
             identity: files.identity(&root),
             files,
             root,
-            excluded: excluded.to_vec(),
+            excluded: excluded.clone(),
             foreign: BTreeSet::new(),
             doubtful: BTreeMap::new(),
             revisited: BTreeSet::new(),
@@ -78,7 +81,7 @@ impl<F: Files> Tree<F> {
     }
 
     pub fn is_excluded(&self, path: &Path) -> bool {
-        exclude::is_excluded(&self.excluded, self.relative(path))
+        self.excluded.matches(self.relative(path))
     }
 
     fn is_alias(&self, file: &Path) -> bool {

@@ -1,7 +1,7 @@
 //! Walks a directory, and accounts for every path in it.
 
 use super::classify::{self, CAPTURE_SUFFIX, SQLITE_SUFFIXES, Uncovered, WAL_SUFFIXES, with_suffix, without_suffix};
-use super::exclude::is_excluded;
+use super::exclude::Exclusions;
 use super::files::{Files, Kind};
 use crate::error::{Error, Result};
 use crate::platform::Watch;
@@ -31,7 +31,7 @@ pub(crate) struct Found {
 pub(crate) struct Walk<'a, F> {
     pub files: &'a mut F,
     pub root: &'a Path,
-    pub excluded: &'a [String],
+    pub excluded: &'a Exclusions,
     /// The catalog covers what is no database.
     pub has_catalog: bool,
     /// Whether a file is being captured, and so needs no examination.
@@ -45,7 +45,7 @@ impl<F: Files> Walk<'_, F> {
         for count in 1.. {
             let Some(path) = unread.pop() else { break };
             if count % PROGRESS_PATHS == 0 {
-                log!("looking for databases in {}; --exclude skips a directory", path.display());
+                note!("looking for databases in {}; --exclude skips a directory", path.display());
             }
             if self.is_accounted_for(&path) {
                 continue;
@@ -74,7 +74,7 @@ impl<F: Files> Walk<'_, F> {
         let is_members_wal = |suffix: &&str| without_suffix(path, suffix).is_some_and(|file| (self.is_member)(&file));
         (self.is_member)(path)
             || WAL_SUFFIXES.iter().any(is_members_wal)
-            || is_excluded(self.excluded, path.strip_prefix(self.root).unwrap_or(path))
+            || self.excluded.matches(path.strip_prefix(self.root).unwrap_or(path))
             || self.is_private(path)
             || path
                 .ancestors()

@@ -1,6 +1,7 @@
 //! `highwater db promote`: makes a standby the writer, without a write.
 
 use crate::commands::push::system_sqlite;
+use crate::frontend::capture::quoted;
 use crate::frontend::host::{self, VFS_NAME};
 use crate::frontend::vfs::database::Applied;
 use crate::frontend::vfs::failure::Failure;
@@ -97,6 +98,13 @@ fn run(
     }
     if !is_owner {
         let trouble = cause_suffix(&Trouble::load(&engine.shared).trouble());
+        if !engine.is_standby() && engine.pending_bytes() > 0 {
+            let is_new = engine.progress().acknowledged_lsn == 0;
+            let state = if is_new { "the stream has no commit yet" } else { "this file has unsent commits" };
+            let file = quoted(engine.layout().database.display());
+            let text = format!("{state}{trouble}. `highwater db push {file}` sends what the file has, as the writer");
+            return Err(RepairError::refused(Code::Unavailable, text));
+        }
         return Err(RepairError::refused(
             Code::Unavailable,
             format!(

@@ -419,9 +419,7 @@ fn record_header(bytes: &[u8]) -> Option<record::Header> {
 /// Why a reader that stopped at a time may not have found the last commit made by then.
 pub(crate) fn time_fault(reader: &StreamReader) -> Option<&'static str> {
     if reader.boundary().time.is_none() {
-        Some(
-            "no commit is known to be that old. `highwater db history` lists commit times; choose a commit without one with --commit",
-        )
+        Some("no commit is known to be that old; `highwater db history` lists the times, and the numbers for --commit")
     } else if reader.stopped_at() > Some(Millis(wall().0 + CLOCK_SKEW_MS_MAX)) {
         Some(
             "a commit is dated in the future, so a clock is or was wrong; choose from `highwater db history` and use --commit",

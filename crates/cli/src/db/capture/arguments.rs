@@ -23,6 +23,7 @@ pub fn require_capture(argument: clap::Arg) -> clap::Arg {
         "start_empty",
         "leave_alone",
         "retention",
+        "quiet",
     ]
     .contains(&argument.get_id().as_str());
     if is_captures { argument.requires("capture") } else { argument }
@@ -55,7 +56,7 @@ pub struct Arguments {
     /// Let the program overwrite the databases that match, by name or path, at any time, and do not checkpoint them after it ends; can be repeated
     #[arg(long, value_name = "GLOB")]
     leave_alone: Vec<String>,
-    /// How far back every database can be restored, such as 30d or "forever" [default: its stream's window, or 1d for a new one]
+    /// How far back every database can be restored, such as 90m (minutes), 30d or "forever" [default: its stream's window, or 1d for a new one]
     #[arg(long, value_name = "DURATION", value_parser = times::window)]
     retention: Option<Window>,
     /// Mark the URL with this name. A start with another name, or with none, is then refused
@@ -67,9 +68,18 @@ pub struct Arguments {
     /// Start without a database even if the URL holds a Litestream replica or an unfinished transfer
     #[arg(long, conflicts_with = "must_exist")]
     start_empty: bool,
+    /// Print only problems
+    #[arg(long)]
+    pub quiet: bool,
 }
 
 impl Arguments {
+    pub fn apply_quiet(&self) {
+        if self.quiet {
+            highwater_protect::log_only_problems();
+        }
+    }
+
     pub(super) fn configure(&self, config: &mut Config) {
         config.also.clone_from(&self.also);
         config.gate.routes.clone_from(&self.gate);

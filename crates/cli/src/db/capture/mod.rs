@@ -28,13 +28,14 @@ pub fn run(
     command: &[OsString],
     options: Options,
 ) -> Result<()> {
+    arguments.apply_quiet();
     let mut config = Config::default();
     config.url = url.to_owned();
     config.path = path.to_owned();
     config.target = target;
     config.files = files;
     config.command = command.to_vec();
-    config.options = Options { report: report::printer(), ..options };
+    config.options = Options { report: report::printer(arguments.quiet), ..options };
     arguments.configure(&mut config);
     let catalog = catalog::Stores::new(&config);
     let ending = highwater_protect::run(supervisor, &config, &catalog).map_err(failure)?;

@@ -3,24 +3,25 @@
 use crate::output::Progress;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Event, Options};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+
+const UPLOADS: [&str; 3] = ["uploading", "uploading files", "sending"];
 
 /// For commands that work on a captured file without capturing it.
 pub fn options() -> Options {
-    Options { report: printer(), ..Options::default() }
+    Options { report: printer(false), ..Options::default() }
 }
 
-pub(super) fn printer() -> Arc<dyn Fn(Event) + Send + Sync> {
-    let shown = Mutex::new(None::<(&str, Progress)>);
+pub(super) fn printer(is_quiet: bool) -> Arc<dyn Fn(Event) + Send + Sync> {
+    let shown = Mutex::new(BTreeMap::new());
     Arc::new(move |event| match event {
         Event::Notice(file, text) => eprintln!("highwater: {}: {text}", file.display()),
         Event::Paused(text) => eprintln!("highwater: {text}"),
-        Event::Progress(step, done, total) => {
-            let mut shown = shown.locked();
-            shown.take_if(|(earlier, _)| *earlier != step || done >= total);
-            if done < total {
-                shown.get_or_insert_with(|| (step, Progress::new(step))).1.set(done, total);
-            }
+        Event::Progress(step, done, total) if done >= total => drop(shown.locked().remove(step)),
+        Event::Progress(step, done, total) if !is_quiet => {
+            let begin = if UPLOADS.contains(&step) { Progress::of_upload } else { Progress::new };
+            shown.locked().entry(step).or_insert_with(|| begin(step)).set(done, total);
         }
         _ => {}
     })

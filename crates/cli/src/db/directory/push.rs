@@ -10,6 +10,7 @@ use crate::output;
 use anyhow::Result;
 use highwater_client::{Nodes, Options};
 use highwater_parallel::Jobs;
+use highwater_protect::counted;
 use highwater_sqlite::engine::Inspection;
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
@@ -41,8 +42,8 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
         && files.iter().any(|file| captured::is_captured(file))
     {
         eprintln!(
-            "highwater: warning: {} database(s) have no stream and are not sent, such as {}. `highwater protect` uploads them",
-            new.len(),
+            "highwater: warning: this leaves out {} without a stream, such as {}. `highwater protect` uploads those",
+            counted(new.len(), "database"),
             first.display()
         );
     }
@@ -117,11 +118,11 @@ fn report_push(mut results: Vec<(PathBuf, Result<Sent>)>, total: usize, json: bo
         };
         output::json(&json!({ "databases": Vec::from_iter(results.iter().map(entry)), "nothing_pending": unchanged }))?;
     } else {
-        println!("{} database(s) pushed, {unchanged} had nothing pending", results.len() - errors.len());
+        println!("{} pushed, {unchanged} had nothing pending", counted(results.len() - errors.len(), "database"));
     }
     if errors.is_empty() {
         return Ok(());
     }
     let status = if errors.iter().all(|error| exit::is(error, Status::Later)) { Status::Later } else { Status::Failed };
-    Err(exit::with(status, format!("{} of {total} database(s) still have unsent work", errors.len())))
+    Err(exit::with(status, format!("unsent work is left in {} of {}", errors.len(), counted(total, "database"))))
 }

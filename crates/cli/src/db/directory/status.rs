@@ -6,6 +6,7 @@ use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
 use highwater_client::code::Code;
+use highwater_protect::counted;
 use highwater_protect::inventory::Inventory;
 use highwater_protect::{Uncovered, verdict};
 use highwater_sqlite::engine::status_page::CaptureStatus;
@@ -99,15 +100,18 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
     match (rows.iter().filter(|row| matches!(row.state, State::Unreadable(_))).count(), reason) {
         (0, Some(reason)) if check => Err(exit::with(Status::Later, reason)),
         (0, _) => Ok(()),
-        (failed, _) => Err(exit::with(Status::Failed, format!("cannot read the status of {failed} database(s)"))),
+        (failed, _) => {
+            Err(exit::with(Status::Failed, format!("cannot read the status of {}", counted(failed, "database"))))
+        }
     }
 }
 
 fn unprotected_reason(rows: &[Row], inventory: &Inventory) -> Option<String> {
     let unprotected = Vec::from_iter(rows.iter().filter_map(|row| Some((&row.file, row.unprotected_reason()?))));
     if let Some((file, reason)) = unprotected.first() {
-        let (count, all) = (unprotected.len(), rows.len());
-        return Some(format!("{count} of {all} database(s) are not protected, such as {}: {reason}", file.display()));
+        let (count, all) = (unprotected.len(), counted(rows.len(), "database"));
+        let are = if count == 1 { "is" } else { "are" };
+        return Some(format!("{count} of {all} {are} not protected, such as {}: {reason}", file.display()));
     }
     if let Some(condition) = &inventory.condition {
         return Some(format!("not protected: {condition}"));
@@ -140,12 +144,12 @@ fn print_databases(rows: &[Row]) -> Result<()> {
         lines.push((report.status.path.clone(), parts.join("; ")));
     }
     output::table(&Vec::from_iter(lines.iter().map(|(path, state)| (path.as_str(), state.clone()))))?;
-    println!("{} database(s), {troubled} with unsent work or an error", rows.len());
+    println!("{}, {troubled} with unsent work or an error", counted(rows.len(), "database"));
     Ok(())
 }
 
 fn print_files(files: &highwater_protect::files::Status) {
-    println!("{} other path(s) are stored, and {} are pending", files.paths, files.pending_count);
+    println!("{} stored, {} pending", counted(files.paths, "other path"), files.pending_count);
     for name in &files.pending {
         println!("  {name} is pending");
     }
@@ -167,7 +171,7 @@ fn print_uncovered(uncovered: &[(&Path, Uncovered)]) {
     if uncovered.is_empty() {
         return;
     }
-    println!("{} other file(s) are not replicated:", uncovered.len());
+    println!("{} not replicated:", counted(uncovered.len(), "other file"));
     for (path, reason) in uncovered.iter().take(LINES_MAX) {
         println!("  {} {}", path.display(), reason.describe());
     }
@@ -181,7 +185,7 @@ fn problems(report: &Report) -> Vec<String> {
     let status = &report.status;
     let mut problems = Vec::new();
     if status.commits.pending > 0 {
-        problems.push(format!("{} commit(s) pending", status.commits.pending));
+        problems.push(format!("{} pending", counted(status.commits.pending, "commit")));
         problems.extend(status.replication.condition.map(|code| code.to_string()));
     } else if let Some(code @ (Code::Stale | Code::WrongCluster)) = status.replication.condition {
         problems.push(format!("{code}: the file no longer follows its stream"));
@@ -195,7 +199,7 @@ fn problems(report: &Report) -> Vec<String> {
         && outbox.enabled
         && outbox.pending > 0
     {
-        problems.push(format!("{} outbox message(s) pending", outbox.pending));
+        problems.push(format!("{} pending", counted(outbox.pending, "outbox message")));
         problems.extend(outbox.queues.iter().find_map(|queue| queue.condition.clone()));
     }
     if report.outbox_unread {
@@ -205,7 +209,7 @@ fn problems(report: &Report) -> Vec<String> {
         problems.push(format!("stopped: {reason}"));
     }
     if !status.lost.is_empty() {
-        problems.push(format!("{} file(s) in lost/", status.lost.len()));
+        problems.push(format!("{} in lost/", counted(status.lost.len(), "file")));
     }
     problems.extend(status.outbox.as_ref().and_then(|outbox| outbox.last_error.clone()));
     problems.extend(status.disk_error.clone());

@@ -6,7 +6,7 @@ use crate::exit::{self, Status};
 use crate::stream_requests::{fetch_head, into_result, open};
 use anyhow::Result;
 use highwater_api::databases::{Contents, Database};
-use highwater_bucket::{Buckets, Error, Fault, Scheme};
+use highwater_bucket::{Buckets, Error, Fault, Found, Scheme};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{From, Nodes, Read};
 use highwater_parallel::Jobs;
@@ -81,8 +81,11 @@ impl Holder for InBucket<'_> {
 
     /// The paths of the result are whole URLs.
     fn list(&self) -> Result<Vec<Database>> {
-        let (mut databases, _) = self.search()?;
-        self.add_contents(databases.iter_mut());
+        let found = self.buckets.search_across_keys(self.url).map_err(|error| failure(self.url, &error))?;
+        let has_other_key = |stream: &Found| stream.content_type.as_ref().is_err_and(Error::is_mistake);
+        // If nothing can be read, the key is a mistake.
+        let (mut databases, _) = if found.iter().all(has_other_key) { self.search()? } else { Self::sort_out(found) };
+        self.add_contents(databases.iter_mut().filter(|database| database.error.is_none()));
         for database in &mut databases {
             database.path = self.url_of(database);
         }
@@ -148,19 +151,22 @@ fn unless_mistaken(url: &str, result: Result<(), Error>) -> Result<Contact> {
 impl InBucket<'_> {
     /// The databases without their contents, and the paths of the other streams. Paths are relative to the URL.
     fn search(&self) -> Result<(Vec<Database>, Vec<String>)> {
-        let found = self.buckets.search(self.url).map_err(|error| failure(self.url, &error))?;
+        self.buckets.search(self.url).map(Self::sort_out).map_err(|error| failure(self.url, &error))
+    }
+
+    fn sort_out(found: Vec<Found>) -> (Vec<Database>, Vec<String>) {
         let paths = BTreeSet::from_iter(found.iter().map(|stream| format!("/{}", stream.path)));
         let is_record = |path: &str| {
             [WriterStream::SUFFIX, DirectoryStream::SUFFIX].iter().any(|suffix| path.ends_with(suffix))
                 || path.strip_suffix("/file-access").is_some_and(|database| paths.contains(database))
         };
         // A stream whose type is hidden by damage may be a database, and must not be left out of a restore.
-        let is_database = |stream: &highwater_bucket::Found| match &stream.content_type {
+        let is_database = |stream: &Found| match &stream.content_type {
             Ok(content_type) => content_type == CONTENT_TYPE,
             Err(_) => !is_record(&format!("/{}", stream.path)),
         };
         let (databases, others): (Vec<_>, Vec<_>) = found.into_iter().partition(is_database);
-        let undescribed = |stream: highwater_bucket::Found| Database {
+        let undescribed = |stream: Found| Database {
             path: stream.path,
             owner: None,
             source: None,
@@ -171,7 +177,7 @@ impl InBucket<'_> {
             copies: Vec::new(),
             contents: None,
         };
-        Ok((databases.into_iter().map(undescribed).collect(), others.into_iter().map(|stream| stream.path).collect()))
+        (databases.into_iter().map(undescribed).collect(), others.into_iter().map(|stream| stream.path).collect())
     }
 
     /// The URL of a database from [`Self::search`].

@@ -11,6 +11,7 @@ use crate::stream_requests::{fetch_head, into_result, open};
 use anyhow::{Result, ensure};
 use highwater_base::Offset;
 use highwater_client::{Append, Key, Nodes, Options, Stream};
+use highwater_protect::counted;
 use highwater_protect::files::Copying;
 use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID, Until};
 use highwater_sqlite::capture::{self, Capture};
@@ -152,7 +153,7 @@ impl Move<'_> {
         if let Some(copying) = copying {
             let stored = files::open(&self.from, Some(self.nodes))?;
             copying.finish(&stored).map_err(failure)?;
-            eprintln!("{} other path(s) have moved to {}", stored.contents().paths, self.to);
+            eprintln!("{} moved to {}", counted(stored.contents().paths, "other path"), self.to);
         }
         Ok(())
     }

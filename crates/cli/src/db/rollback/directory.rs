@@ -14,6 +14,7 @@ use crate::{exit, output, scratch};
 use anyhow::{Context as _, Result, ensure};
 use highwater_base::Millis;
 use highwater_client::Nodes;
+use highwater_protect::counted;
 use highwater_protect::files::Takeover;
 use highwater_sqlite::capture::{RollbackRecord, key_flag, quoted};
 use serde_json::{Value, json};
@@ -73,7 +74,7 @@ pub(super) fn run(
         );
     }
     if let Some(count) = changed_paths {
-        println!("{count} other path(s) are as they were");
+        println!("{} rolled back", counted(count, "other path"));
     }
     match undo_at {
         Some(time) => println!("undo it with {}", command(subject, time)),

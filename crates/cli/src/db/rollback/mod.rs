@@ -36,13 +36,13 @@ const JOBS_REMAIN: &str = "warning: libsqlite3.so.0 is not installed, so the job
 #[command(group = clap::ArgGroup::new("target").required(true))]
 pub struct Arguments {
     /// URL of a database, or with --at of a directory
-    url: Operand,
+    pub url: Operand,
     /// Go back to this commit
     #[arg(long, value_name = "N", group = "target")]
     commit: Option<NonZeroU64>,
     /// Go back to the last commit made by this time, such as "2026-03-01 14:30" (UTC) or "10m ago"
     #[arg(long, value_name = "TIME", value_parser = times::past_time, group = "target")]
-    at: Option<Millis>,
+    pub at: Option<Millis>,
     /// Do not ask for confirmation
     #[arg(long)]
     yes: bool,

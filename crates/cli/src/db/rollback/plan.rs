@@ -6,7 +6,7 @@ use crate::db::described::Described;
 use crate::db::files::options;
 use crate::db::local::disk;
 use crate::db::renamed::old_names;
-use crate::db::restore::existed;
+use crate::db::selection::existed;
 use crate::db::subject::{Member, Subject};
 use crate::db::{connect_options, times};
 use crate::exit;
@@ -14,6 +14,7 @@ use anyhow::{Context as _, Result};
 use highwater_base::{Clock as _, Millis};
 use highwater_client::{Nodes, Options};
 use highwater_disk::SystemClock;
+use highwater_protect::counted;
 use highwater_sqlite::batch::Until;
 use highwater_sqlite::capture::{DirectoryStream, key_flag, quoted};
 use highwater_sqlite::restore::{self, RestoreMode};
@@ -127,7 +128,10 @@ impl<'a> Plan<'a> {
             }
         }
         if self.files.is_some() {
-            eprintln!("  {} other path(s) are written, deleted or brought back", self.count_file_changes());
+            eprintln!(
+                "  {} will be written, deleted or brought back",
+                counted(self.count_file_changes(), "other path")
+            );
         }
         for Member { name, url, .. } in &self.created_later {
             if self.files.is_some() {

@@ -5,6 +5,7 @@ use crate::db::files::{options, print_problems};
 use crate::{addresses, output};
 use anyhow::{Context as _, Result};
 use highwater_client::Nodes;
+use highwater_protect::counted;
 use highwater_protect::files::Stored;
 use highwater_protect::names::file_name;
 use highwater_sqlite::capture::CatalogStream;
@@ -60,12 +61,13 @@ impl Files {
             let report = stored.restore(root, Path::new(""), &Vec::from_iter(databases.iter().map(String::as_str)))?;
             print_problems(&report);
             if let count @ 1.. = report.problems.len() + report.pending.len() {
-                lacking.push(format!("{count} path(s) are not restored, or only in an earlier version"));
+                lacking
+                    .push(format!("{} could not be restored, or only in an earlier version", counted(count, "path")));
             }
             if arguments.json {
                 output::json(&json!({ "databases": pages, "files": report }))?;
             } else {
-                println!("{} holds {} other path(s) of {name}", root.display(), report.paths);
+                println!("{} holds {} of {name}", root.display(), counted(report.paths, "other path"));
             }
         }
         item::report(lacking)

@@ -31,7 +31,7 @@ fn start_with_another_name_or_none_leaves_the_deployment_running() {
 
         place.follow(&refusals[0], "db deployment").ok();
         let new = place.sql(&format!("URL new/{name} --deployment blue"), "new/a.db", ROWS);
-        new.fails(0, &[&format!("takes over from the host {}", host_name())]);
+        assert!(!new.stderr.contains("takes over"), "this is the same host: {}", new.stderr);
         assert_eq!(new.ok(), "1,2\n");
         stock_write(&place.path("old/a.db"), &insert(3));
         production.capture.ends(100, &format!("was on the host {}", host_name()));
@@ -153,4 +153,14 @@ fn mark_that_is_refused_admits_no_start_and_one_that_is_lost_is_written_again() 
     // Unlike a mode, this refuses root too.
     fs::remove_dir_all(&record).and_then(|()| fs::write(&record, "")).unwrap();
     place.run("protect URL b.db -- true").fails(2, &["which deployment"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_start_names_the_other_host_that_it_replaces() {
+    let place = Place::new(Kind::Server);
+    place.sql("URL a.db", "a.db", CREATE).ok();
+    let record = highwater_protect::ownership::record_at(&place.url, &Default::default()).unwrap();
+    record.update(|record| record.host = Some("web-1".to_owned())).unwrap();
+    place.sql("URL a.db", "a.db", ROWS).fails(0, &["takes over from the host web-1"]);
 }

@@ -348,7 +348,7 @@ fn database_without_a_stream_shows_in_the_check_and_the_push() {
     site.server.restart();
     let pushed = highwater(["db", "push", text(&directory)]);
     assert!(
-        pushed.stderr.contains("1 database(s) have no stream") && pushed.stderr.contains("new.db"),
+        pushed.stderr.contains("1 database without a stream") && pushed.stderr.contains("new.db"),
         "{}",
         pushed.stderr
     );

@@ -149,7 +149,7 @@ fn new_machine_waits_for_the_bucket_of_its_directory() {
     let mut running = Running::spawn(&mut place.command("protect URL new/ -- true"));
     running.wait_for("waiting up to 60 s");
     place.set_down(false);
-    running.ends(0, "restored 1 database(s)");
+    running.ends(0, "restored 1 database (");
 }
 
 #[test]

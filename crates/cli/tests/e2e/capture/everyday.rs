@@ -17,7 +17,7 @@ fn shop(kind: Kind) -> Place {
     fs::create_dir_all(place.path("data/sub")).expect("it can be created");
     stock_write(&place.path("data/a.db"), CREATE);
     let start = place.sql("URL data/ --retention 30d", "data/sub/b.db", CREATE);
-    assert!(start.status == 0 && start.stderr.contains("history is kept for 30days"), "{}", start.stderr);
+    assert!(start.status == 0 && start.stderr.contains("with 30 days of history"), "{}", start.stderr);
     place
 }
 
@@ -62,7 +62,7 @@ fn commands_take_paths_and_urls_and_fence_only_when_asked() {
         place.run("db verify data").fails(4, &["1 of 2 databases"]);
 
         place.run("db delete data --recursive --yes").fails(3, &[&format!("Its URL is {}\n", place.url)]);
-        place.run("db delete URL --yes").fails(3, &["2 database(s) are below it"]);
+        place.run("db delete URL --yes").fails(3, &["has 2 databases below it"]);
         place.run("db delete URL --recursive --yes").ok();
         place.run("db status URL").fails(3, &["no database"]);
         assert_eq!(place.restored("URL/other/x.db"), "1");

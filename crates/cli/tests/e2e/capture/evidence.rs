@@ -138,7 +138,7 @@ fn application_that_uses_another_file_is_named_until_it_opens_this_one() {
     stock_write(&site.file, ROWS);
     wait_for("the warning to end", || site.status()["capture"]["condition"].is_null().then_some(()));
     signal(&gated.capture.process, Signal::TERM);
-    gated.capture.ends(143, "the stream holds commit");
+    gated.capture.ends(143, "highwater: all changes");
 
     site.url = site.server.url("apps/new");
     site.file = site.path("mistyped.db");

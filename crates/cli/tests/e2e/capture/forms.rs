@@ -51,7 +51,7 @@ fn check_form(kind: Kind, name: &str, stream: &str) {
         }
         await_verdict(&place, &path, port, true);
         signal(&running.process, Signal::TERM);
-        running.ends(0, "the stream holds commit");
+        running.ends(0, "highwater: all changes");
         assert_eq!(place.restored(stream), rows, "{kind:?} {path}");
     }
 

@@ -421,5 +421,5 @@ fn last_response_is_delivered_after_the_command_exits() {
     assert_silent(&client);
     site.server.resume();
     assert_eq!(line(&client).unwrap(), "saved");
-    gated.capture.ends(143, "the stream holds commit");
+    gated.capture.ends(143, "highwater: all changes");
 }

@@ -214,7 +214,9 @@ impl Running {
     #[track_caller]
     pub fn stop(self) -> String {
         signal(&self.process, Signal::TERM);
-        self.ends(0, "the stream holds commit")
+        let log = self.ends(0, "");
+        assert!(log.contains("highwater: all changes") || log.contains("is stored up to commit"), "{log}");
+        log
     }
 }
 

@@ -117,6 +117,10 @@ impl<H: Host> Cutter<H> {
         self.host.inbox(|inbox| inbox.changed_logs.len() as u64)
     }
 
+    pub fn first_changed_log(&mut self) -> Option<Name> {
+        self.host.inbox(|inbox| inbox.changed_logs.first().cloned())
+    }
+
     /// Has the next cut store the logs and the times that have changed.
     pub fn add_logs(&mut self) {
         let mut logs = self.host.inbox(|inbox| std::mem::take(&mut inbox.changed_logs));

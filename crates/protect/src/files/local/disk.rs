@@ -4,7 +4,7 @@ use super::spool::{Spooled, read_range};
 use crate::files::entry::{Attributes, Content, Kind, Pinned, Stamp, Stat, hash, ranges};
 use crate::files::name::{Name, TEMPORARY_PREFIX};
 use crate::tree::classify::{CAPTURE_SUFFIX, bound_by, captured_by, is_captures_name, is_gone};
-use crate::tree::exclude::is_excluded;
+use crate::tree::exclude::Exclusions;
 use crate::tree::files::OsFiles;
 use percent_encoding::percent_decode_str;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,7 +24,7 @@ const PROGRESS_PATHS: usize = 50_000;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
     pub root: PathBuf,
-    pub excluded: Vec<String>,
+    pub excluded: Exclusions,
     /// The folders of other protected directories, and of buckets.
     pub foreign: BTreeSet<PathBuf>,
 }
@@ -83,7 +83,7 @@ impl Disk {
 
     /// Whether it is excluded, or belongs to Highwater or to the file system.
     pub fn ignores(&self, name: &Name) -> bool {
-        name.belongs_to(|it| is_excluded(&self.excluded, it.path())) || name.ancestors().any(|it| self.is_private(&it))
+        name.belongs_to(|it| self.excluded.matches(it.path())) || name.ancestors().any(|it| self.is_private(&it))
     }
 
     fn is_private(&self, name: &Name) -> bool {
@@ -198,7 +198,7 @@ impl Disk {
             }
             scan.paths.insert(name, stat);
             if scan.paths.len().is_multiple_of(PROGRESS_PATHS) {
-                log!("listing the files of {}: {} so far", self.root.display(), scan.paths.len());
+                note!("listing the files of {}: {} so far", self.root.display(), scan.paths.len());
             }
         }
         Ok(scan)

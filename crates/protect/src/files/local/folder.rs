@@ -11,8 +11,9 @@ use crate::files::catalog::{Cut, WriterId};
 use crate::files::format::encode_cut;
 use crate::files::name::Name;
 use crate::tree::classify::{PRIVATE_FOLDER, PRIVATE_RECORD};
+use crate::tree::exclude::Exclusions;
 use highwater_client::code::Code;
-use highwater_sqlite::capture::Condition;
+use highwater_sqlite::capture::{Condition, Retention};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions, TryLockError};
@@ -51,7 +52,8 @@ pub(crate) struct Record {
     /// The folder's inode and its time of birth. A copy has others.
     pub folder: (u64, u64),
     pub closed_ms: Option<u64>,
-    pub excluded: Vec<String>,
+    #[serde(flatten)]
+    pub excluded: Exclusions,
     /// The patterns of `--files-log`, for `db verify`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<String>,
@@ -95,6 +97,8 @@ pub(crate) enum Request {
     Dismiss,
     /// It has a line for each chunk that could not be read.
     Repair,
+    /// Its last line is the new window.
+    Retention,
 }
 
 impl Request {
@@ -103,6 +107,7 @@ impl Request {
             Self::Flush => "flush",
             Self::Dismiss => "dismiss",
             Self::Repair => "damaged",
+            Self::Retention => "retention",
         })
     }
 
@@ -117,6 +122,16 @@ impl Request {
 /// Has the writer check its catalog and these chunks, now or at its next start.
 pub(crate) fn request_repair(root: &Path, chunks: &BTreeSet<String>) -> io::Result<()> {
     append(root, &Request::Repair.file(root), &String::from_iter(chunks.iter().map(|chunk| format!("{chunk}\n"))))
+}
+
+pub(crate) fn request_retention(root: &Path, window: Retention) -> io::Result<()> {
+    append(root, &Request::Retention.file(root), &format!("{}\n", serde_json::to_string(&window.0)?))
+}
+
+/// `None` unless the last line is complete, because a part of a number would be a shorter window.
+pub(crate) fn requested_retention(request: &Path) -> Option<Retention> {
+    let text = fs::read_to_string(request).ok()?;
+    serde_json::from_str(text.strip_suffix('\n')?.lines().last()?).ok().map(Retention)
 }
 
 pub(crate) fn needs_repair() -> Condition {
@@ -248,6 +263,8 @@ impl Folder {
             drop(fs::remove_file(folder.path.join(STATUS)));
             // This start may find losses that the operator has not seen.
             drop(fs::remove_file(Request::Dismiss.file(root)));
+            // Its command has reported a failure.
+            drop(fs::remove_file(Request::Retention.file(root)));
             folder.position = Position::decode(&fs::read(folder.path.join(CUTS)).unwrap_or_default());
             folder.record = Record::of(root);
         }

@@ -5,6 +5,7 @@ use crate::files::entry::{Attributes, Chunk, Content, Entry, Kind, ranges};
 use crate::files::name::{Name, TEMPORARY_PREFIX};
 use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::transfer;
+use crate::words::counted;
 use bytes::Bytes;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{Event, Options};
@@ -112,7 +113,8 @@ impl<'a> Install<'a> {
         }
         if let count @ 1.. = self.unowned.load(SeqCst) {
             log!(
-                "warning: {count} path(s) in {} did not get their owner or mode; only root can set all",
+                "warning: {} in {} did not get the stored owner or mode; only root can set all",
+                counted(count, "path"),
                 self.root.display()
             );
         }

@@ -29,7 +29,7 @@ use crate::files::survey::Survey;
 use crate::files::system::{now_ms, random};
 use crate::platform::Watcher;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Options, UnusedFolder};
+use highwater_sqlite::capture::{Options, Retention, UnusedFolder};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -290,6 +290,14 @@ impl Opening {
         self.replay.as_ref().zip(name).is_some_and(|(replay, name)| replay.catalog.has(&name))
     }
 
+    /// `None` if the catalog is new, or was not read.
+    pub fn retention(&self) -> Option<Retention> {
+        self.replay
+            .as_ref()
+            .filter(|replay| replay.catalog.cuts > 0)
+            .map(|replay| Retention(replay.catalog.retention_ms))
+    }
+
     pub fn has_stored_files(&self) -> bool {
         self.replay.as_ref().is_some_and(|replay| !replay.catalog.entries.is_empty())
     }
@@ -362,7 +370,7 @@ impl Opening {
         let lost = plan.lost(disk, catalog, origin);
         losses::warn(disk, &self.url, catalog, &lost);
         let mut reconciled = Reconciled { lost, ..plan.restore(disk, store, catalog, &self.options)? };
-        reconciled.restored += self.reconciled.restored;
+        reconciled.restored = reconciled.restored.plus(self.reconciled.restored);
         // A crash has come between the first commit of a database and the removal of what had its name.
         let shadowed =
             catalog.entries.keys().filter(|name| name.ancestors().any(|it| it.belongs_to(|it| databases.contains(it))));

@@ -6,8 +6,9 @@ use crate::files::catalog::{Catalog, Change};
 use crate::files::entry::Kind;
 use crate::files::local::plan::{Action, Finding, Origin};
 use crate::files::name::Name;
-use crate::files::reconcile::{Plan, Reconciled, list};
+use crate::files::reconcile::{Amount, Plan, Reconciled, list};
 use crate::files::system::show_time;
+use crate::words::counted;
 use highwater_sqlite::capture::{key_flag, quoted};
 use std::collections::BTreeSet;
 
@@ -20,11 +21,11 @@ impl Opening {
         Err(Error::Other(format!(
             "not_empty: {} has files that differ from the stored ones, and nothing shows which are newer: {all}. To keep \
              both versions and restore the rest, exclude each, as with --exclude {}. To get the stored ones, move these \
-             away. To make this directory the stored one, start once with --adopt, which DELETES there the {} path(s) \
-             that are missing here",
+             away. To make this directory the stored one, start once with --adopt, which DELETES there what is missing \
+             here ({})",
             self.barrier.disk.root.display(),
             quoted(format!("/{first}")),
-            plan.with(Action::Restore).count()
+            counted(plan.with(Action::Restore).count(), "path")
         )))
     }
 
@@ -65,8 +66,9 @@ impl Opening {
             let databases = self.reconciled.changes.iter().filter(|it| matches!(it, Change::DeleteDatabase(..)));
             let (deleted, replaced) = (plan.with(Action::RecordDeletion).count() + databases.count(), changed.len());
             log!(
-                "--adopt deletes {deleted} stored path(s), and replaces {replaced}. Within the retention window, \
-                 `highwater db rollback {url} --at {before}{key}` undoes that"
+                "--adopt deletes {}, and replaces {replaced}. Within the retention window, \
+                 `highwater db rollback {url} --at {before}{key}` undoes that",
+                counted(deleted, "stored path")
             );
             return;
         }
@@ -88,26 +90,15 @@ impl Opening {
         }
     }
 
-    /// Says what the start did, and what the gate does not cover.
-    pub fn announce(&self) {
+    /// The files that the start has restored, those that it has found stored, and those that it will upload.
+    pub fn amounts(&self) -> [Amount; 3] {
         let Reconciled { known, unstored, restored, .. } = &self.reconciled;
-        let (root, count) = (self.barrier.disk.root.display(), known.paths().len());
-        if !self.is_late() {
-            log!("{root}: protecting {count} other path(s): restored {restored}, uploading {}", unstored.len());
-        }
-        let logs = Vec::from_iter(self.config.logs.iter().filter(|it| !it.is_empty()).map(String::as_str)).join(", ");
-        let mut exceptions = Vec::new();
-        if !logs.is_empty() {
-            let writes = if self.config.has_default_logs() { "text appended" } else { "writes" };
-            exceptions.push(format!("{writes} to {logs} (--files-log)"));
-        }
-        if let Some(bytes) = self.config.wait_bytes {
-            let size =
-                if bytes.is_multiple_of(1 << 20) { format!("{} MiB", bytes >> 20) } else { format!("{bytes} bytes") };
-            exceptions.push(format!("files above {size} (--files-wait)"));
-        }
-        if !exceptions.is_empty() {
-            log!("no response or commit waits for {}; those upload in the background", exceptions.join(" or "));
-        }
+        let stored = known.paths().values().filter(|version| version.kind != Kind::Directory && version.is_trusted);
+        let stored = Amount::of(stored.map(|version| version.stamp.bytes));
+        let continued = Amount {
+            count: stored.count.saturating_sub(restored.count),
+            bytes: stored.bytes.saturating_sub(restored.bytes),
+        };
+        [*restored, continued, Amount::of(unstored.iter().map(|(_, stat)| stat.stamp.bytes))]
     }
 }

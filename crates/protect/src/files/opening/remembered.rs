@@ -6,6 +6,7 @@ use crate::files::local::disk::stat_of;
 use crate::files::local::folder::{Folder, Record, boot};
 use crate::files::local::index::Index;
 use crate::files::name::Name;
+use crate::tree::exclude::Exclusions;
 use highwater_sqlite::capture::Options;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,6 +19,10 @@ pub(crate) struct Remembered {
 impl Remembered {
     pub fn load(root: &Path) -> Self {
         Self { root: root.to_owned(), index: Folder::load_index(root) }
+    }
+
+    pub fn exclusions(root: &Path) -> Option<Exclusions> {
+        Record::of(root).filter(|record| !record.url.is_empty()).map(|record| record.excluded)
     }
 
     pub fn had_files_at(&self, url: &str) -> bool {

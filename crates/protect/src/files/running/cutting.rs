@@ -1,6 +1,7 @@
 //! The thread that makes the cuts: for a response at once, and otherwise once a second.
 
 use super::background::Background;
+use super::exceptions::Exceptions;
 use super::host::OsHost;
 use super::last_mark::LastMark;
 use super::reader::OsReader;
@@ -10,7 +11,7 @@ use crate::error::Result;
 use crate::files::catalog::Change;
 use crate::files::cut::{Cutter, Host as _, log_interval_ms};
 use crate::files::entry::Kind;
-use crate::files::local::folder::{Request, boot};
+use crate::files::local::folder::{Request, boot, requested_retention};
 use crate::files::local::index::Index;
 use crate::files::local::plan::Origin;
 use crate::files::name::Name;
@@ -18,6 +19,7 @@ use crate::files::opening::Opening;
 use crate::files::store::writer::is_final;
 use crate::files::summary::Summary;
 use crate::files::system::{now_ms, show_time};
+use crate::words::warn_if_shortened;
 use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
 use highwater_sqlite::capture::{Event, FileGuard as _, Pacer, Retention, key_flag, quoted};
@@ -49,6 +51,7 @@ struct Cutting {
     cutter: Cutter<OsHost>,
     shared: Arc<Shared>,
     background: Background,
+    exceptions: Exceptions,
     retention: Option<Retention>,
     started: Instant,
     pacer: Pacer,
@@ -88,6 +91,7 @@ pub(super) fn run(
         cutter,
         shared,
         background: Background::new(),
+        exceptions: Exceptions::default(),
         retention,
         started: Instant::now(),
         pacer: Pacer::default(),
@@ -171,15 +175,20 @@ impl Cutting {
 
     fn serve_requests(&mut self) -> Result<()> {
         repair::serve_request(&mut self.cutter)?;
-        for request in [Request::Flush, Request::Dismiss] {
+        for request in [Request::Flush, Request::Dismiss, Request::Retention] {
             let file = request.file(&self.shared.barrier.disk.root);
             if !file.exists() {
                 continue;
             }
-            if request == Request::Dismiss {
-                self.cutter.add_change(Change::DismissLosses);
-            } else {
-                self.cutter.add_logs();
+            match request {
+                Request::Dismiss => self.cutter.add_change(Change::DismissLosses),
+                Request::Retention => {
+                    // The command may still be writing the file.
+                    let Some(window) = requested_retention(&file) else { continue };
+                    self.retention = Some(window);
+                    self.follow_retention();
+                }
+                _ => self.cutter.add_logs(),
             }
             self.step(true, false)?;
             self.shared.publish();
@@ -219,6 +228,7 @@ impl Cutting {
             let command = format!("highwater db restore {} undone/ --at {time}{}", quoted(url), key_flag(url));
             log!("many files were deleted. If that was a mistake, `{command}` restores the directory as it was before");
         }
+        self.exceptions.explain_large_file(&self.cutter);
         self.pending_bytes = self.cutter.pending.uploads().map(|(_, bytes)| bytes).sum();
         self.show_progress();
         Ok(())
@@ -248,6 +258,7 @@ impl Cutting {
             self.cutter.host.report(&self.cutter.catalog, &self.cutter.pending);
         }
         self.look_for_changes(RECHECKS_PER_CHORE);
+        self.exceptions.explain_log(&mut self.cutter);
         if self.logs_at.elapsed() >= self.log_interval() {
             self.logs_at = Instant::now();
             self.cutter.add_logs();
@@ -266,16 +277,14 @@ impl Cutting {
         Duration::from_millis(log_interval_ms(self.cutter.count_changed_logs(), window_ms, free))
     }
 
-    /// Files are kept for as long as any database, whose old rows may name them.
     fn follow_retention(&mut self) {
         let catalog = &self.cutter.catalog;
-        let databases = self.cutter.host.members.all();
-        let windows = databases.iter().filter_map(|it| it.capture.retention()).chain(self.retention);
-        let longest = windows.max_by_key(|window| window.0.unwrap_or(u64::MAX));
-        let is_new = catalog.cuts == 0;
-        let window = longest.map_or(if is_new { Some(RETENTION_MS_DEFAULT) } else { catalog.retention_ms }, |it| it.0);
-        if is_new || window != catalog.retention_ms {
-            self.cutter.add_change(Change::Retention(window));
+        let current = (catalog.cuts > 0).then_some(Retention(catalog.retention_ms));
+        let databases = Vec::from_iter(self.cutter.host.members.all().iter().filter_map(|it| it.capture.retention()));
+        let window = choose_retention(&databases, self.retention, current);
+        if current != Some(window) {
+            warn_if_shortened(current.unwrap_or(window), window);
+            self.cutter.add_change(Change::Retention(window.0));
         }
     }
 
@@ -376,4 +385,12 @@ impl Cutting {
         }
         Ok(())
     }
+}
+
+/// Files are kept for as long as any database, whose old rows may name them.
+fn choose_retention(databases: &[Retention], wanted: Option<Retention>, current: Option<Retention>) -> Retention {
+    const DEFAULT: Retention = Retention(Some(RETENTION_MS_DEFAULT));
+    // A new database has the default window, which must not delete the history of the files.
+    let own = if databases.iter().all(|window| *window == DEFAULT) { wanted.or(current) } else { wanted };
+    databases.iter().copied().chain(own).max_by_key(|window| window.0.unwrap_or(u64::MAX)).unwrap_or(DEFAULT)
 }

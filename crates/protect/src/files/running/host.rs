@@ -65,7 +65,9 @@ impl Host for OsHost {
     fn note(&mut self) -> Note<Self::Commits> {
         let Membership { all, awake, departed, is_failing } = self.members.refresh();
         let name_of = |file: &Path| Name::within(&self.shared.barrier.disk.root, file);
-        let tickets = Vec::from_iter(awake.iter().map(|it| self.may_take_ticket(it).then(|| it.capture.ticket())));
+        let tickets = Vec::from_iter(
+            awake.iter().map(|it| self.may_take_ticket(it).then(|| it.capture.ticket_without_response())),
+        );
         let mut databases = BTreeSet::new();
         let mut is_complete = !is_failing;
         for (database, ticket) in awake.iter().zip(tickets) {

@@ -2,6 +2,7 @@
 
 mod background;
 mod cutting;
+mod exceptions;
 mod host;
 mod last_mark;
 mod mappings;
@@ -17,8 +18,10 @@ pub(crate) use shared::{Members, Membership};
 use crate::error::{Error, Result};
 use crate::files::barrier::Barrier;
 use crate::files::catalog::HandoverId;
+use crate::files::local::plan::Origin;
 use crate::files::opening::Opening;
 use crate::tree::files::{Files as _, OsFiles};
+use crate::words::counted;
 use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::{Condition, FileGuard as _, Retention};
@@ -37,6 +40,10 @@ pub(crate) struct Running {
     shared: Arc<Shared>,
     /// The patterns of an explicit `--files-log`.
     logs: Vec<String>,
+    /// The catalog's window at the start. `None` if it is new, or was not read.
+    pub found_retention: Option<Retention>,
+    /// The start has found files, and nothing stored.
+    pub is_first_upload: bool,
     /// How the cuts have ended.
     result: Arc<OnceLock<Result<()>>>,
 }
@@ -62,9 +69,16 @@ impl Running {
             is_stream_lost: false.into(),
             is_silent: false.into(),
             syncer: OnceLock::new(),
+            started: Instant::now(),
         };
         let logs = if opening.config.has_default_logs() { Vec::new() } else { opening.config.logs.clone() };
-        Self { shared: Arc::new(shared), logs, result: Arc::default() }
+        Self {
+            shared: Arc::new(shared),
+            logs,
+            found_retention: opening.retention(),
+            is_first_upload: opening.origin == Origin::First && !opening.reconciled.unstored.is_empty(),
+            result: Arc::default(),
+        }
     }
 
     pub fn start(&self, opening: Opening, members: Arc<dyn Members>, retention: Option<Retention>) -> Result<()> {
@@ -123,6 +137,10 @@ impl Running {
         self.shared.summary.locked().as_ref().map_or((0, 0), |summary| (summary.paths, summary.pending_count))
     }
 
+    pub fn has_stored_all(&self) -> bool {
+        self.shared.summary.locked().as_ref().is_some_and(|summary| summary.condition.is_none())
+    }
+
     /// What a new machine would ask for. `None` if it would not wait, or has asked already.
     pub fn handover_id(&self) -> Option<HandoverId> {
         if self.has_successor() { None } else { self.shared.summary.locked().as_ref()?.handover_id }
@@ -144,18 +162,18 @@ impl Running {
         }
     }
 
-    /// Stores the last changes. Only then may the databases send their last commits.
-    pub fn finish(&self, failure: Option<&Error>) -> Result<()> {
+    /// Stores the last changes, and returns whether no path is left. Only then may the databases send their last commits.
+    pub fn finish(&self, failure: Option<&Error>) -> Result<bool> {
         let barrier = self.barrier();
         // The next machine may not have claimed the catalog yet, and must get no file without its commits.
         if failure.is_some_and(Error::is_fenced) {
             barrier.abandon();
-            return Ok(());
+            return Ok(false);
         }
         self.shared.is_closing.store(true, SeqCst);
         barrier.wake_cutter();
         if let (_, pending @ 1..) = self.counts() {
-            log!("waiting for the upload of {pending} file(s)");
+            note!("waiting for the upload of {}", counted(pending, "file"));
         }
         let (mut progress, mut progressed_at) = (barrier.progress(), Instant::now());
         while self.result.get().is_none() && progressed_at.elapsed() < self.shared.options.timeout {
@@ -178,14 +196,11 @@ impl Running {
         barrier.abandon();
         let condition =
             self.shared.last_mark.get().map_or_else(|| self.shared.condition(), |it| it.summary.condition.clone());
-        match (&result, condition) {
-            (Ok(()), Some(condition)) => log!("warning: {}", condition.message),
-            (Ok(()), None) => {
-                log!("{}: the catalog holds {} other path(s)", barrier.disk.root.display(), self.counts().0)
-            }
-            (Err(_), _) => {}
+        result?;
+        if let Some(condition) = &condition {
+            log!("warning: {}", condition.message);
         }
-        result
+        Ok(condition.is_none())
     }
 }
 

@@ -13,6 +13,7 @@ use crate::files::store::collection::Collection;
 use crate::files::store::reader::is_damage;
 use crate::files::store::transfer;
 use crate::files::system::now_ms;
+use crate::words::counted;
 use highwater_base::Lock as _;
 use highwater_client::snapshot::ChunkId;
 use std::collections::HashSet;
@@ -61,7 +62,7 @@ pub(super) fn run(cutter: &mut Cutter<OsHost>) -> Result<()> {
     let new = std::mem::take(&mut lost.new);
     let names = files_with(cutter, &new);
     if !names.is_empty() {
-        log!("warning: {} has lost parts of {} file(s), which are uploaded again", shared.url, names.len());
+        log!("warning: {} has lost parts of {}, which are uploaded again", shared.url, counted(names.len(), "file"));
         lost.unrepaired.extend(new);
     }
     for name in names {

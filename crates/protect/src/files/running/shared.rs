@@ -19,6 +19,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::Thread;
+use std::time::Instant;
 
 /// Changes that wait this long come faster than the link takes them, or a request hangs.
 const BEHIND_MS: u64 = 15_000;
@@ -88,6 +89,8 @@ pub(super) struct Shared {
     pub is_silent: AtomicBool,
     /// Runs [`super::syncing::run`].
     pub syncer: OnceLock<Thread>,
+    /// When the start ended. The time of its restore or its comparison is no lag.
+    pub started: Instant,
 }
 
 impl Shared {
@@ -145,7 +148,8 @@ impl Shared {
         if self.is_damaged.load(SeqCst) || !self.lost_chunks.locked().is_empty() {
             return Some(needs_repair());
         }
-        if self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms())) >= BEHIND_MS {
+        let lag_ms = self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms()));
+        if lag_ms.min(self.started.elapsed().as_millis() as u64) >= BEHIND_MS {
             let text = format!("changed files have waited {} s or more for their upload", BEHIND_MS / 1_000);
             return Some(Condition::coded(Code::FilesBehind, text));
         }

@@ -1,16 +1,22 @@
 //! A directory's stored files, for the commands that work on its URL.
 
 mod copying;
+mod listing;
+mod retention;
 mod rollback;
+mod selector;
 
 pub use copying::Copying;
+pub use listing::{Listed, PathKind, Version};
+pub use retention::set_retention_in;
 pub use rollback::Takeover;
+pub use selector::Selector;
 
 use crate::error::Error;
 use crate::files::catalog::{Catalog, Change};
 use crate::files::damage;
 use crate::files::entry::{Chunk, Kind};
-use crate::files::local::disk::Disk;
+use crate::files::local::disk::{Disk, stat_of};
 use crate::files::local::folder::{Record, Status};
 use crate::files::local::index::Index;
 use crate::files::local::install::Install;
@@ -100,6 +106,9 @@ pub struct Report {
     pub incomplete: BTreeMap<String, String>,
     /// If a path is pending or incomplete, the time of the last whole state.
     pub whole_time_ms: Option<u64>,
+    /// The paths that the program changed during a comparison, and that were left out of it.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub changing: Vec<String>,
     /// What the list of the files has lost.
     pub damage: Option<String>,
     /// After a restore, the commands that bring that state back.
@@ -217,7 +226,12 @@ impl Stored {
     }
 
     /// Writes the paths at and below `only` into `root`, after these `databases`. It replaces nothing.
-    pub fn restore(mut self, root: &Path, only: &Path, databases: &[&str]) -> Result<Report, Error> {
+    pub fn restore(self, root: &Path, only: &Path, databases: &[&str]) -> Result<Report, Error> {
+        self.restore_selected(root, &Selector::Path(only.to_owned()), databases)
+    }
+
+    /// Like [`Self::restore`], for any selection.
+    pub fn restore_selected(mut self, root: &Path, only: &Selector, databases: &[&str]) -> Result<Report, Error> {
         // Their writer may be running, so they can name later files, and also files that it has deleted since.
         if let Some(mut later) = self.offset.map(|offset| self.store.cuts_from(offset)) {
             while let Some(mut cut) = later.next_cut()? {
@@ -227,7 +241,7 @@ impl Stored {
         }
         let (disk, databases) = (Disk { root: root.to_owned(), ..Disk::default() }, parse_all(databases));
         let is_wanted = |name: &Name| {
-            name.path().starts_with(only) && !name.ancestors().any(|it| it.belongs_to(|it| databases.contains(it)))
+            only.matches(name.path()) && !name.ancestors().any(|it| it.belongs_to(|it| databases.contains(it)))
         };
         let mut report = Report {
             paths: self.catalog.entries.keys().filter(|name| is_wanted(name)).count(),
@@ -238,24 +252,30 @@ impl Stored {
             way_back: losses::way_back(self.store.url(), &self.catalog),
             ..Report::default()
         };
-        report.incomplete.retain(|name, _| Path::new(name).starts_with(only));
+        report.incomplete.retain(|name, _| only.matches(name));
         if report.paths == 0 {
             self.hand_over_damage(None);
             return Ok(report);
         }
         std::fs::create_dir_all(root).map_err(Error::io(format!("cannot create {}", root.display())))?;
         let mut missing = Vec::new();
-        for (name, entry) in
-            self.catalog.entries.iter().filter(|(name, _)| is_wanted(name) || only.starts_with(name.path()))
-        {
+        let with_folders =
+            BTreeSet::from_iter(self.catalog.entries.keys().filter(|it| is_wanted(it)).flat_map(Name::ancestors));
+        for (stored, entry) in with_folders.iter().filter_map(|name| self.catalog.entries.get_key_value(name)) {
+            let Some(path) = only.destination(stored.path()).filter(|path| !path.as_os_str().is_empty()) else {
+                continue;
+            };
+            let reserved = || Error::Usage(format!("{} is a name of Highwater's own; choose another", path.display()));
+            let name = &Name::parse(path.as_os_str().as_encoded_bytes()).ok_or_else(reserved)?;
             match disk.stat(name) {
                 Ok(Some(stat)) if !disk.holds(name, &stat, &entry.content).unwrap_or(false) => {
                     report.problems.insert(name.to_string(), "it exists with other contents, and stays".to_owned());
                 }
-                Ok(Some(stat)) if stat.kind != Kind::Directory || !is_wanted(name) => {}
-                _ => missing.push((name, entry)),
+                Ok(Some(stat)) if stat.kind != Kind::Directory || !is_wanted(stored) => {}
+                _ => missing.push((name.clone(), entry)),
             }
         }
+        let missing = Vec::from_iter(missing.iter().map(|(name, entry)| (name, *entry)));
         let failures =
             while_syncing(root, || Install::new(root, random()).run(&self.store, &self.options, missing, Vec::new()))?;
         report.problems.extend(failures.into_iter().map(|(name, why)| (name.to_string(), why)));
@@ -295,6 +315,11 @@ impl Stored {
 
     /// Reads every chunk. With a `root`, it also compares that directory, except for these `databases`.
     pub fn verify(&self, root: Option<&Path>, databases: &[&str]) -> Result<Report, Error> {
+        self.verify_until(root, databases, u64::MAX)
+    }
+
+    /// Like [`Self::verify`], but a path that has changed here since `until_ms` may differ.
+    pub fn verify_until(&self, root: Option<&Path>, databases: &[&str], until_ms: u64) -> Result<Report, Error> {
         let Contents { paths, pending, incomplete, whole_time_ms, .. } = self.contents();
         let mut report = Report { paths, pending, incomplete, whole_time_ms, ..Report::default() };
         if let Some(root) = root {
@@ -316,11 +341,15 @@ impl Stored {
                     Finding::Missing | Finding::Deleted => "it is stored, but missing here",
                     Finding::Extra => "it is not stored",
                 };
-                report.problems.insert(name.to_string(), problem.to_owned());
+                if has_changed_since(&disk, name, *finding, until_ms) {
+                    report.changing.push(name.to_string());
+                } else {
+                    report.problems.insert(name.to_string(), problem.to_owned());
+                }
             }
-            report
-                .problems
-                .extend(survey.scan.unreadable.iter().map(|it| (it.to_string(), "it cannot be read".to_owned())));
+            for name in survey.scan.unreadable.iter().filter(|name| !matches!(disk.stat(name), Ok(None))) {
+                report.problems.insert(name.to_string(), "it cannot be read".to_owned());
+            }
         }
         for name in self.find_damaged("verifying files", |chunk| self.store.contents(&chunk).map(drop))? {
             report.problems.insert(name, "its stored copy is damaged".to_owned());
@@ -329,6 +358,16 @@ impl Stored {
         self.hand_over_damage(root);
         Ok(report)
     }
+}
+
+/// Of a path that is gone or new, only the folders above it may show when it was deleted or moved.
+fn has_changed_since(disk: &Disk, name: &Name, finding: Finding, time_ms: u64) -> bool {
+    let levels = if matches!(finding, Finding::Missing | Finding::Extra) { usize::MAX } else { 1 };
+    let paths =
+        name.ancestors().chain([Name::root()]).filter_map(|it| stat_of(&disk.path(&it).symlink_metadata().ok()?));
+    // The root changes with each journal of a database, and says nothing about a path that is here.
+    let depth = name.ancestors().count();
+    paths.take(levels.min(depth)).any(|stat| stat.stamp.changed_ms() >= time_ms)
 }
 
 /// Has the disk write beside the download, so that little is left for the last sync.

@@ -7,6 +7,7 @@ use crate::files::entry::Kind;
 use crate::files::name::Name;
 use crate::files::store::writer::Writer;
 use crate::files::system::{now_ms, random};
+use highwater_sqlite::capture::Retention;
 use std::collections::BTreeSet;
 
 impl Stored {
@@ -62,6 +63,12 @@ impl Takeover {
     #[must_use]
     pub fn last_time_ms(&self) -> u64 {
         self.current.catalog.time_ms
+    }
+
+    /// Sets the window of the files.
+    pub fn set_retention(self, window: Retention) -> Result<(), Error> {
+        self.writer.append(&[self.current.retention_cut(window)])?;
+        Ok(())
     }
 
     /// Brings back the paths that were deleted since that time, and returns how many. It precedes the rollback of the

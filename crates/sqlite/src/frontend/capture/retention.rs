@@ -13,8 +13,13 @@ impl Retention {
     }
 
     /// Gives the mirror the window of the setup.
-    pub(super) fn apply(context: &Context) -> io::Result<()> {
-        context.setup.as_ref().and_then(|setup| setup.retention).map_or(Ok(()), |wanted| wanted.store(context))
+    pub(super) fn apply(context: &Context, has_history: bool) -> io::Result<()> {
+        let Some(setup) = &context.setup else { return Ok(()) };
+        let Some(wanted) = setup.retention else { return Ok(()) };
+        if has_history && let Some(report) = setup.on_retention_change {
+            report(Self(settings::retention_ms(&*context.disk, &context.mirror.database)), wanted);
+        }
+        wanted.store(context)
     }
 
     pub(super) fn store(self, context: &Context) -> io::Result<()> {

@@ -32,6 +32,8 @@ pub struct Setup {
     pub deployment: Option<String>,
     /// Replaces the stream's window.
     pub retention: Option<super::Retention>,
+    /// Is called with the old window and the new one, if the stream has any history.
+    pub on_retention_change: Option<fn(super::Retention, super::Retention)>,
     /// Is asked before each claim.
     pub claim_guard: Option<Arc<dyn ClaimGuard>>,
     /// Is asked before the file replaces the database that had its name.

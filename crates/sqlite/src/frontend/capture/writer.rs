@@ -49,6 +49,9 @@ pub struct WriterRecord {
     /// The damage that a command has found, until the writer takes it over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<Findings>,
+    /// The directory's own name at the last start, so that commands accept the paths that begin with it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
 }
 
 /// A rollback of a directory that has fenced its program.
@@ -150,6 +153,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-members.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(Vec::from_iter(&record.members), ["", "app.db"]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_the_directorys_name_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-directory.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(record.directory.as_deref(), Some("data"));
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -142,7 +142,7 @@ fn new_volume_keeps_its_own_files_and_advice_deletes_nothing() {
 
     write(&place, "adopted/app.ini", "adopted");
     let adopted = place.run("protect URL adopted/ --adopt -- true");
-    let advice = adopted.fails(0, &["deletes 2 stored path(s), and replaces 1"]).replace("` undoes", " --yes` undoes");
+    let advice = adopted.fails(0, &["deletes 2 stored paths, and replaces 1"]).replace("` undoes", " --yes` undoes");
     place.follow(&advice, "rollback").ok();
     assert_eq!(place.run("protect URL adopted/ -- cat adopted/app.ini adopted/upload").ok(), "oldupload");
 }

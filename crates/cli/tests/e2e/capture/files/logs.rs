@@ -111,7 +111,7 @@ fn a_stop_stores_a_change_in_the_middle_of_a_large_log() {
     drop(log);
     confirm(&gated);
     signal(&gated.capture.process, Signal::TERM);
-    gated.capture.ends(0, "the catalog holds");
+    gated.capture.ends(0, "all changes are stored");
 
     place.run("db restore URL new/").ok();
     assert_eq!(tree(&place.path("new")), tree(&place.path("data")));

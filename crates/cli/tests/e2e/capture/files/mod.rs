@@ -7,9 +7,13 @@ mod damage;
 mod disks;
 mod interruptions;
 mod logs;
+mod messages;
+mod mistakes;
+mod patterns;
 mod pending;
 mod running;
 mod starts;
+mod verbs;
 
 use super::place::Place;
 use std::collections::BTreeMap;
@@ -56,6 +60,13 @@ fn write(place: &Place, name: &str, contents: impl AsRef<[u8]>) {
 
 fn read(place: &Place, name: &str) -> Option<String> {
     fs::read_to_string(place.path(name)).ok()
+}
+
+/// The paths that `ls` lists with these arguments, separated by spaces.
+#[track_caller]
+fn listed(place: &Place, arguments: &str) -> String {
+    let page = place.run(&format!("ls {arguments} --json")).json();
+    Vec::from_iter(page["paths"].as_array().expect("a list").iter().filter_map(|row| row["path"].as_str())).join(" ")
 }
 
 /// The chunks in a `file://` bucket.

@@ -106,7 +106,7 @@ fn a_rotated_log_keeps_its_stored_part() {
 fn a_stop_keeps_a_mark_until_its_last_commits_are_sent() {
     let place = Place::new(Kind::Server);
     place.sql("URL data/ --files", "data/app.db", CREATE).ok();
-    let mut gated = place.gated("URL data/ --files --files-wait 1kB");
+    let gated = place.gated("URL data/ --files --files-wait 1kB");
     confirm(&gated);
     place.link.holds_uploads.store(true, SeqCst);
     signal(&gated.capture.process, Signal::STOP);
@@ -114,9 +114,10 @@ fn a_stop_keeps_a_mark_until_its_last_commits_are_sent() {
     stock_write(&place.path("data/app.db"), "CREATE TABLE large AS SELECT randomblob(1000000)");
     signal(&gated.capture.process, Signal::TERM);
     signal(&gated.capture.process, Signal::CONT);
-    gated.capture.wait_for("the catalog holds");
+    let record = || serde_json::from_str::<serde_json::Value>(&read(&place, "data/.highwater/files.json")?).ok();
+    wait_for("the last cut", || record()?["closed_ms"].as_u64());
     assert_eq!(place.run("db restore URL early/").status, 6);
     place.link.holds_uploads.store(false, SeqCst);
-    gated.capture.ends(0, "the stream holds");
+    gated.capture.ends(0, "all changes are stored");
     place.run("db restore URL late/").ok();
 }

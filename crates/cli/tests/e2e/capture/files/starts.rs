@@ -21,10 +21,7 @@ fn no_start_destroys_a_file_or_prefers_an_older_one() {
     write(&place, "one/key", "first");
     write(&place, "one/other", "other");
     let gained = place.run("protect URL one/ --files -- true").stderr;
-    assert!(
-        gained.contains("continued 1 database") && gained.contains("*.log") && gained.contains("32 MiB"),
-        "{gained}"
-    );
+    assert!(gained.contains("continued 1 database") && gained.contains("uploading"), "{gained}");
 
     write(&place, "one/key", "edited");
     fs::remove_file(place.path("one/other")).unwrap();

@@ -157,9 +157,9 @@ fn push_and_status_take_a_directory() {
     session.kill();
     let folder = shop.folder.path().join("tenants");
     let listed = highwater(["db", "status", text(&folder)]).ok();
-    assert!(listed.contains("1 commit(s) pending") && listed.contains("4 database(s), 3 with unsent"), "{listed}");
+    assert!(listed.contains("1 commit pending") && listed.contains("4 databases, 3 with unsent"), "{listed}");
     let push = |timeout_s| highwater(["db", "push", text(&folder), "--json", "--timeout-s", timeout_s]);
-    push("1").fails(5, &["00.db: synced_timeout", "3 of 4 database(s) still have unsent work"]);
+    push("1").fails(5, &["00.db: synced_timeout", "unsent work is left in 3 of 4 databases"]);
 
     shop.proxy.set_streams(Link::Up);
     let pushed = push("30").json();

@@ -176,7 +176,7 @@ impl Mirror {
 
     fn replicate(context: &Context, engine: Arc<Engine>) -> Result<Self> {
         let history = Mutex::new(History::open(context).inspect_err(|_| engine.close())?);
-        super::Retention::apply(context)?;
+        super::Retention::apply(context, engine.progress().acknowledged_lsn > 0)?;
         engine.copy_id_suffix.get_or_init(|| context.setup.as_ref().map_or("", Setup::id_suffix));
         let guarded = context.clone();
         engine.before_claim.get_or_init(|| Box::new(move |engine| before_claim(&guarded, engine)));

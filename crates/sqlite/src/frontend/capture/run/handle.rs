@@ -27,7 +27,7 @@ use highwater_disk::{File, OpenMode};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 /// How often a held response checks its timeout.
@@ -233,6 +233,17 @@ impl Capture {
     #[must_use]
     pub fn ticket(&self) -> u64 {
         let mut queue = lock(&self.shared.queue);
+        queue.responded_at.get_or_insert_with(Instant::now);
+        self.take_ticket(queue)
+    }
+
+    /// Like [`Self::ticket`], but it is no sign that the application is up and should have opened its database.
+    #[must_use]
+    pub fn ticket_without_response(&self) -> u64 {
+        self.take_ticket(lock(&self.shared.queue))
+    }
+
+    fn take_ticket<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> u64 {
         let ticket = self.issue_ticket(&mut queue);
         if ticket > queue.machine.progress().logged_ticket
             && let Some(mirror) = self.shared.mirror.get()
@@ -300,6 +311,7 @@ impl Capture {
     #[must_use]
     pub fn has_nothing_pending(&self) -> bool {
         let Ok(mut queue) = self.shared.queue.try_lock() else { return false };
+        queue.responded_at.get_or_insert_with(Instant::now);
         let mut hold = Hold::new(self.issue_ticket(&mut queue), 0);
         let is_released = hold.step(0, self.progress(&queue)) == Decision::Release;
         drop(queue);
@@ -307,7 +319,7 @@ impl Capture {
     }
 
     fn issue_ticket(&self, queue: &mut Queue) -> u64 {
-        queue.responded_at.get_or_insert_with(Instant::now);
+        queue.has_issued_ticket = true;
         if self.shared.mirror.get().is_none() && self.has_no_commit() { 0 } else { queue.ticket() }
     }
 

@@ -36,6 +36,8 @@ pub(crate) struct Queue {
     pub generation: u64,
     /// When the gate first relayed a response.
     pub responded_at: Option<Instant>,
+    /// A response, or a change of the files beside it, has waited for its commits.
+    pub has_issued_ticket: bool,
     /// Why capture has paused or stopped, or a warning.
     pub condition: Option<crate::frontend::capture::health::Condition>,
     /// The deadline that the worker sleeps for, or 0 while it is awake.
@@ -65,6 +67,7 @@ impl Shared {
             spans: Vec::new(),
             generation: 0,
             responded_at: None,
+            has_issued_ticket: false,
             condition: None,
             worker_wakes_at_ms: 0,
             idle_rounds: 0,

@@ -429,7 +429,7 @@ impl Worker {
     fn is_overwritten(&self) -> bool {
         let is_unexplained = self.pause.as_ref().is_some_and(|pause| pause.kind() == Code::UnexplainedChange);
         let has_gate = self.context.setup.as_ref().is_some_and(|setup| setup.has_gate);
-        let is_gated = || has_gate || lock(&self.shared.queue).responded_at.is_some();
+        let is_gated = || has_gate || lock(&self.shared.queue).has_issued_ticket;
         matches!(self.ending(), Some(Ending::Overwritten { was_open }) if was_open || self.context.root().is_none())
             || (is_unexplained && is_gated())
             || self.saved_overwritten

@@ -1,0 +1,41 @@
+//! Names the oldest time that can be restored, if a command has failed for an earlier one.
+
+use super::{files, holder, list, selection, times};
+use crate::exit::{self, Status};
+use anyhow::Result;
+use highwater_base::Millis;
+use highwater_client::Nodes;
+
+pub(super) fn explain(error: anyhow::Error, url: &str, at: Option<Millis>, nodes: Option<&Nodes>) -> anyhow::Error {
+    if at.is_none() || exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
+        return error;
+    }
+    match times::show(find(url, nodes).unwrap_or_default().filter(|oldest| Some(*oldest) > at)) {
+        Some(oldest) => exit::with_advice(&error, &format!("The oldest time that can be restored is {oldest}")),
+        None => error,
+    }
+}
+
+fn find(url: &str, nodes: Option<&Nodes>) -> Result<Option<Millis>> {
+    let holder = holder::of(url, nodes);
+    let mut below = list::below_once(url, nodes.cloned())?;
+    if below.is_database {
+        below.databases = Vec::from_iter(holder.database()?.map(|database| (String::new(), database)));
+    } else if below.is_directory() {
+        holder.describe(&mut below.databases);
+    } else {
+        return selection::split(url, nodes).map_or(Ok(None), |(directory, _)| find(directory, nodes));
+    }
+    // A directory begins with its first member, until retention has removed the beginning of any.
+    let (mut began, mut retained) = (Vec::new(), Vec::new());
+    for oldest in below.databases.iter().filter_map(|(_, database)| database.contents.as_ref()?.oldest.as_ref()) {
+        let times = if oldest.commit > 1 { &mut retained } else { &mut began };
+        times.extend(oldest.time_ms);
+    }
+    if below.has_files() {
+        let stored = files::salvage(url, nodes)?;
+        began.extend(stored.history(0, 0)?.0);
+        retained.extend(stored.retained_from_ms()?);
+    }
+    Ok(retained.into_iter().max().or(began.into_iter().min()).map(Millis))
+}

@@ -1,0 +1,194 @@
+//! What a stored directory had at one time, for the commands that restore or list it.
+
+use super::failure::failure;
+use super::holder::{self, Below};
+use super::{files, renamed, whole};
+use crate::exit::{self, Status};
+use anyhow::Result;
+use highwater_api::databases::Database;
+use highwater_base::Millis;
+use highwater_client::Nodes;
+use highwater_client::code::{Code, Coded as _};
+use highwater_protect::files::{Selector, Stored};
+use highwater_protect::record::{self, FILES};
+use highwater_sqlite::capture::{Options, key_flag, quoted};
+use percent_encoding::percent_decode_str;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::ffi::OsStringExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// The part of a directory that a command names.
+pub(super) struct Only {
+    pub typed: PathBuf,
+    /// The first one that matches anything counts.
+    pub readings: Vec<Selector>,
+}
+
+impl Only {
+    /// `typed` may begin with the directory's own path.
+    pub fn read(url: &str, typed: &Path, nodes: Option<&Nodes>) -> Result<Self> {
+        let mut recorded = None;
+        if !typed.as_os_str().is_empty() {
+            recorded = record::read(url, &files::options(nodes)).map_err(failure)?.directory;
+        }
+        let is_own = |path: &&Path| highwater_protect::files::Status::of(path).is_some_and(|status| status.url == url);
+        let local = typed.ancestors().find(is_own).and_then(Path::file_name).map(Path::new);
+        let names = Vec::from_iter(recorded.iter().map(Path::new).chain(local));
+        Ok(Self { typed: typed.to_owned(), readings: Selector::readings(typed, &names) })
+    }
+
+    pub fn is_everything(&self) -> bool {
+        self.readings[0] == Selector::Path(PathBuf::new())
+    }
+
+    /// The readings that remain if these paths are stored.
+    pub fn among(&self, stored: &[&Path]) -> Vec<Selector> {
+        // A folder inside may have the directory's own name. Its deleted file must not pass for the root's.
+        let first = self.typed.iter().find(|name| *name != "/" && *name != ".");
+        let is_inside = first.is_some_and(|first| stored.iter().any(|path| path.starts_with(first)));
+        let is_literal = |it: &Selector| *it == self.readings[0] || Selector::readings(&self.typed, &[]).contains(it);
+        self.readings.iter().filter(|it| !is_inside || is_literal(it)).cloned().collect()
+    }
+
+    pub fn not_found(&self, url: &str, at: Option<Millis>) -> anyhow::Error {
+        let advice = if at.is_some() { " at that time" } else { ". If it was deleted, add --at" };
+        let (place, key) = (quoted(url), key_flag(url));
+        let text =
+            format!("{url} has no {}{advice}. `highwater ls {place}{key}` lists the paths", self.typed.display());
+        exit::coded(Code::NotFound, text)
+    }
+}
+
+pub(super) struct Selection {
+    pub only: Selector,
+    /// Some may have had no commit yet.
+    pub databases: Vec<(String, Database)>,
+    pub files: Option<Stored>,
+    /// The time of the databases that belong to these files.
+    pub at: Option<Millis>,
+    /// The members of which nothing can be read.
+    pub lost: BTreeSet<String>,
+    /// The time is that of the last state without a pending file.
+    pub is_last_whole: bool,
+}
+
+impl Selection {
+    /// Names what it leaves out.
+    pub fn read(url: &str, mut below: Below, only: &Only, at: Option<Millis>, nodes: Option<&Nodes>) -> Result<Self> {
+        let lost = whole::check(url, &below.members(), nodes)?;
+        let first = only.readings[0].clone();
+        let mut selection = Self { only: first, databases: Vec::new(), files: None, at, lost, is_last_whole: false };
+        if below.has_files() {
+            selection.read_files(url, nodes)?;
+        }
+        let databases = below.databases.iter().map(|(name, _)| name).chain(&selection.lost).map(Path::new);
+        let paths = Vec::from_iter(databases.chain(selection.files.iter().flat_map(Stored::paths)));
+        if let Some(reading) = only.among(&paths).into_iter().find(|it| paths.iter().any(|path| it.matches(path))) {
+            selection.only = reading;
+        }
+        selection.lost.retain(|member| member == FILES || selection.only.matches(member));
+        for other in below.catalogs.iter().filter(|other| !other.is_empty()) {
+            eprintln!("highwater: warning: {other} has files, which only a restore of its own URL brings back");
+        }
+        selection.choose_databases(url, &mut below, nodes)?;
+        if at.is_some() && selection.files.is_none() && !selection.lost.contains(FILES) {
+            let has_database = below.databases.iter().any(|(_, database)| existed(database, at));
+            if !has_database && selection.lost.is_empty() && only.is_everything() {
+                return Err(exit::with(Status::Wrong, format!("nothing was stored at {url} by that time")));
+            }
+            if below.has_files() {
+                eprintln!("highwater: warning: the other files were not protected at that time");
+            }
+        }
+        Ok(Self { databases: below.databases, ..selection })
+    }
+
+    fn read_files(&mut self, url: &str, nodes: Option<&Nodes>) -> Result<()> {
+        let damage = match (Stored::salvage(url, &files::options(nodes)), self.at) {
+            // The catalog's root is lost or corrupt, which costs no database.
+            (Err(error), _) if error.kind() == Code::Rejected => error,
+            (Ok(Some(latest)), Some(time)) => {
+                self.is_last_whole = latest.contents().whole_time_ms == Some(time.0);
+                match latest.at(time.0) {
+                    Err(error) if error.kind() == Code::Damaged => error,
+                    past => {
+                        if let Some((past, time_ms)) = past.map_err(failure)? {
+                            self.files = Some(past);
+                            self.at = Some(Millis(time_ms));
+                        }
+                        return Ok(());
+                    }
+                }
+            }
+            (latest, _) => {
+                self.files = latest.map_err(failure)?;
+                return Ok(());
+            }
+        };
+        eprintln!("highwater: the other files: {damage}");
+        self.lost.insert(FILES.to_owned());
+        Ok(())
+    }
+
+    fn choose_databases(&self, url: &str, below: &mut Below, nodes: Option<&Nodes>) -> Result<()> {
+        let Self { only, files, at, .. } = self;
+        below.databases.retain(|(name, _)| only.matches(name) && !files.as_ref().is_some_and(|it| it.is_deleted(name)));
+        for name in renamed::old_names(url, *at, nodes)? {
+            // `--only` can still ask for it by name.
+            if *only != Selector::Path(PathBuf::from(&name)) && only.matches(&name) {
+                eprintln!("highwater: {name} is left out, because the program has renamed it");
+                below.databases.retain(|(other, _)| *other != name);
+            }
+        }
+        // A description can download as much as the restore itself.
+        if at.is_some() || has_clash(below) {
+            holder::of(url, nodes).describe(&mut below.databases);
+        }
+        for name in displaced(below, *at) {
+            eprintln!("highwater: warning: {name} is left out, because a later database or folder has taken its name");
+            below.databases.retain(|(other, _)| *other != name);
+        }
+        Ok(())
+    }
+}
+
+/// If `url` leads into a directory's files, that directory's URL and the path in it.
+pub(super) fn split<'a>(url: &'a str, nodes: Option<&Nodes>) -> Option<(&'a str, PathBuf)> {
+    let options = Options { timeout: Duration::ZERO, ..files::options(nodes) };
+    let (directory, rest) = record::files_above(url.trim_end_matches('/'), &options)?;
+    Some((directory, OsString::from_vec(percent_decode_str(rest).collect()).into()))
+}
+
+/// Whether one database has the name of another's folder.
+fn has_clash(below: &Below) -> bool {
+    let names = BTreeSet::from_iter(below.databases.iter().map(|(name, _)| Path::new(name)));
+    names.iter().any(|name| name.ancestors().skip(1).any(|folder| names.contains(folder)))
+}
+
+/// A stream outlives its database, so a name can have been both a database and a folder of databases. Returns the
+/// databases of whichever was written earlier, as a start of `protect` decides it.
+fn displaced(below: &Below, at: Option<Millis>) -> Vec<String> {
+    let last_commit_ms = |database: &Database| database.contents.as_ref()?.last.as_ref()?.time_ms;
+    let existing = below.databases.iter().filter(|(_, database)| existed(database, at));
+    let times = Vec::from_iter(existing.map(|(name, database)| (name, last_commit_ms(database))));
+    let mut displaced = Vec::new();
+    for (name, time_ms) in &times {
+        let folder = format!("{name}/");
+        let inside = Vec::from_iter(times.iter().filter(|(other, _)| other.starts_with(&folder)));
+        if inside.iter().any(|(_, other_ms)| other_ms >= time_ms) {
+            displaced.push((*name).clone());
+        } else {
+            displaced.extend(inside.into_iter().map(|(other, _)| (*other).clone()));
+        }
+    }
+    displaced
+}
+
+/// `false` only if its first commit is known to be later. History that retention has removed is an error instead.
+pub(super) fn existed(database: &Database, at: Option<Millis>) -> bool {
+    let Some(contents) = &database.contents else { return true };
+    let first_ms = contents.oldest.as_ref().filter(|oldest| oldest.commit <= 1).and_then(|first| first.time_ms);
+    contents.last.is_some() && first_ms.zip(at).is_none_or(|(first_ms, at)| first_ms <= at.0)
+}

@@ -1,0 +1,86 @@
+//! What a start, a run and a stop say.
+
+use super::{noise, write};
+use crate::capture::directories::confirm;
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::{CREATE, WAL_MODE};
+use crate::content::stock_write;
+use crate::fixture::wait_for;
+use std::fs;
+use std::io::Write as _;
+use std::time::Duration;
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_ordinary_start_prints_two_lines_and_its_stop_one() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/media/a", noise(1, 1_024));
+    stock_write(&place.path("data/app.db"), CREATE);
+    let mut first = place.sidecar("--files URL data/");
+    first.wait_for("the first upload has finished");
+    assert!(first.stop().contains("uploading 1 database and 1 file (9.00 KiB) to"));
+    let root = place.path("data").canonicalize().unwrap();
+    fs::remove_dir_all(&root).unwrap();
+    for (verb, preposition) in [("restored", "from"), ("continued", "at")] {
+        let expected = [
+            format!("highwater: {verb} 1 database and 1 file (9.00 KiB) {preposition} {}", place.url),
+            format!("highwater: capturing the databases and files in {}, with 1 day of history", root.display()),
+            "highwater: all changes are stored".to_owned(),
+        ];
+        assert_eq!(Vec::from_iter(place.run("protect URL data/ -- true").fails(0, &[]).lines()), expected);
+    }
+    assert_eq!(place.sql("--quiet URL data/", "data/new.db", CREATE).fails(0, &[]), "");
+
+    stock_write(&place.path("outside.db"), CREATE);
+    std::os::unix::fs::symlink(place.path("outside.db"), root.join("link.db")).unwrap();
+    place.run("protect --quiet URL data/ -- true").fails(0, &["warning", "link.db"]);
+    assert!(!place.run("protect URL data/ -- true").fails(0, &["app.db is stored up to"]).contains("all changes"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn each_exception_is_stated_when_it_first_applies() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/app.log", "first\n");
+    let mut gated = place.gated("--files --files-wait 1KiB URL data/");
+    confirm(&gated);
+    assert!(!gated.capture.log().contains("in the background"));
+    let mut log = fs::File::options().append(true).open(place.path("data/app.log")).unwrap();
+    write(&place, "data/film", noise(1, 2_000));
+    gated.capture.wait_for("film uploads in the background: no response or commit waits for a file above 1.00 KiB");
+    log.write_all(b"second\n").unwrap();
+    gated.capture.wait_for("app.log uploads in the background");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_shortened_retention_names_both_windows_once() {
+    for (path, command) in [
+        ("a.db", "sqlite3 a.db VACUUM"),
+        ("data/ --files", "sqlite3 data/a.db VACUUM"),
+        ("data/ --files", "touch data/a"),
+    ] {
+        let place = Place::new(Kind::Folder);
+        let run = |window: &str| {
+            place.run(&format!("protect URL {path} --retention {window} -- {command}")).fails(0, &[]).to_owned()
+        };
+        assert!(![run("1h"), run("30d")].concat().contains("shortened"));
+        drop(fs::remove_dir_all(place.path("data")));
+        assert_eq!(run("6m").matches("shortened from 30 days to 6 minutes").count(), 1, "{command}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_program_is_suspected_only_after_it_has_responded() {
+    let place = Place::new(Kind::Folder);
+    place.sql("--files URL data/", "data/app.db", &format!("{WAL_MODE}; {CREATE}")).ok();
+    let mut gated = place.gated("URL data/");
+    wait_for("the verdict", || (place.run("status data --check").status == 0).then_some(()));
+    // Longer than a program may take to open its database after a response.
+    std::thread::sleep(Duration::from_secs(5));
+    place.run("status data --check").ok();
+    assert!(!gated.capture.log().contains("database_unused"));
+    confirm(&gated);
+    gated.capture.wait_for("database_unused");
+}

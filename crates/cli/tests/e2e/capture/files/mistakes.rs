@@ -1,0 +1,150 @@
+//! What a user of other backup tools is likely to type.
+
+use super::{listed, read, write};
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::{CREATE, Running, WAL_MODE, insert, replace_folder};
+use crate::content::stock_write;
+use crate::fixture::wait_for;
+use std::time::Duration;
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn each_mistake_names_its_remedy() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/a", "tea");
+    write(&place, "short", "x");
+    place.follow(place.run("backup data/ URL").fails(2, &[]), "protect --files").ok();
+    assert!(place.follow(place.run("backup list URL").fails(0, &[]), "db history").ok().contains("wrote a"));
+    place.run("protect URL data/ -- 'echo tea'").fails(127, &["Remove the quotes", "sh -c 'echo tea'"]);
+    place.run("protect ./bucket data/ -- true").fails(2, &["file:///"]);
+    place
+        .run(&format!("protect {}/bucket/app data/ -- true", place.server_url))
+        .fails(2, &["s3://", "AWS_ENDPOINT_URL"]);
+    place.run("protect URL data/ -- sh -c 'sleep 600 &'").fails(0, &["in the foreground"]);
+    place.run("ls URL --key-file short").fails(2, &[": a key needs"]);
+    place.run("restore URL").fails(2, &["<PATH>", "--data"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_bucket_with_several_keys_lists_what_can_be_read() {
+    let place = Place::new(Kind::S3);
+    write(&place, "one/key", "1".repeat(32));
+    write(&place, "other", "2".repeat(32));
+    place.sql("URL/one one/ --key-file one/key", "one/a.db", CREATE).fails(0, &["is lost with this machine"]);
+    place.sql("URL/two two/", "two/a.db", CREATE).ok();
+    for (flag, readable) in [("", 1), ("--key-file one/key", 0)] {
+        let all = place.run(&format!("db list s3://bucket --json {flag}")).json()["databases"].take();
+        assert!(
+            all[readable]["last"].is_object() && all[1 - readable]["error"].is_string() && all[2].is_null(),
+            "{all}"
+        );
+    }
+    place.run("db list s3://bucket --key-file other").fails(2, &["key"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_reader_that_leaves_gets_no_error() {
+    let place = Place::new(Kind::S3);
+    place.sql("--files URL data/", "data/a.db", CREATE).ok();
+    place.link.listing_delay_ms.store(50, std::sync::atomic::Ordering::SeqCst);
+    let mut history = Running::spawn(place.command("db history URL").stdout(std::process::Stdio::piped()));
+    std::io::Read::read_exact(&mut history.process.stdout.take().unwrap(), &mut [0]).unwrap();
+    history.process.wait().unwrap();
+    assert_eq!(history.log(), "");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_directory_is_verified_while_it_is_written() {
+    let place = Place::new(Kind::Folder);
+    place.sql("--files URL data/", "data/a.db", &format!("{WAL_MODE}; {CREATE}")).ok();
+    let _running = place.sidecar("URL data/");
+    let program = rusqlite::Connection::open(place.path("data/a.db")).unwrap();
+    std::thread::scope(|scope| {
+        let mut command = place.command("db verify data --json");
+        let verify = scope.spawn(move || crate::fixture::ProcessOutput::of(&mut command, b""));
+        for n in (0..).take_while(|_| !verify.is_finished()) {
+            program.execute_batch(&insert(n)).unwrap();
+            write(&place, &format!("data/uploads/{n}"), "tea");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        assert!(verify.join().unwrap().json()["databases"][0]["commit"].as_u64() > Some(1));
+    });
+    wait_for("a comparison", || place.run("db verify data").ok().contains("matches its stream").then_some(()));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_retention_of_files_is_set_without_a_database() {
+    let place = Place::new(Kind::Folder);
+    let days = || place.run("db status URL --json").json()["files"]["retention_ms"].as_u64().map(|ms| ms / 86_400_000);
+    write(&place, "data/a", "one");
+    place.run("protect --files URL data/ -- true").ok();
+    write(&place, "data/a", "unsent");
+    assert!(place.run("db retention data 7d").ok().contains("7 days"));
+    assert_eq!(days(), Some(7));
+
+    let running = place.sidecar("URL data/");
+    assert_eq!(read(&place, "data/a").unwrap(), "unsent");
+    place.run("db retention data 5d").fails(0, &["from 7 days to 5 days"]);
+    assert_eq!(days(), Some(5));
+    replace_folder(&place.path("data"), &place.path("copy"));
+    place.run("db retention copy 1d").fails(1, &["wrote last"]);
+    write(&place, "data/b", "two");
+    assert!(running.stop().contains("with 7 days of history"));
+
+    place.run("db retention URL 9d --yes").ok();
+    place.sql("URL data/", "data/new.db", CREATE).ok();
+    assert_eq!((days(), listed(&place, "URL")), (Some(9), "a b new.db".to_owned()));
+    place.run("db retention data 1d").ok();
+    assert_eq!(days(), Some(1));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_push_says_why_it_waits() {
+    let mut place = Place::new(Kind::Folder);
+    place.sql("--files URL data/", "data/a.db", CREATE).ok();
+    let _running = place.sidecar("URL data/");
+    place.run("db push data").ok();
+    place.set_down(true);
+    stock_write(&place.path("data/a.db"), &insert(2));
+    let mut push = Running::spawn(&mut place.command("db push data/a.db"));
+    push.wait_for("is still waiting: ");
+    place.set_down(false);
+    push.ends(0, "");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn promoting_an_empty_database_blames_no_other_writer() {
+    let place = Place::new(Kind::Server);
+    place.run("db bind a.db URL").ok();
+    place.follow(place.run("db promote a.db").fails(5, &["no commit yet"]), "push").ok();
+    place.run("db promote a.db").ok();
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn help_leads_with_a_bucket_and_hides_flags_without_effect() {
+    let place = Place::new(Kind::Folder);
+    assert!(
+        place.run("--help").ok().split("Usage:").next().unwrap().contains("protect --files --gate 8080=3000 s3://")
+    );
+    let shown = |command: &str| {
+        let help = place.run(&format!("{command} --help")).ok();
+        ["--key-file", "--bucket-interval"].map(|flag| help.contains(flag))
+    };
+    assert_eq!(["protect", "db restore", "db branch"].map(shown), [[true, true], [true, false], [false, false]]);
+    write(&place, "key", "1".repeat(32));
+    place.sql("URL a.db --key-file key", "a.db", CREATE).ok();
+    for line in [
+        "db --key-file key status URL --bucket-interval 1s",
+        "db status URL --key-file key",
+        "status --key-file key URL",
+    ] {
+        place.run(line).ok();
+    }
+}

@@ -1,0 +1,90 @@
+//! `--exclude` as the shell or `.gitignore` would read it.
+
+use super::{listed, read, write};
+use crate::capture::directories::confirm;
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::{CREATE, ROWS, insert};
+use crate::content::{stock, stock_write};
+use crate::fixture::wait_for;
+use std::fs;
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_secret_stays_here_however_its_path_is_typed() {
+    for pattern in ["data/.env", "./data/.env", "ROOT/data/.env", "**/.env", "link/.env", "data/**/.e*"] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/.env", "secret");
+        write(&place, "data/photo", "tea");
+        std::os::unix::fs::symlink("data", place.path("link")).unwrap();
+        let pattern = pattern.replace("ROOT", &place.path("").display().to_string());
+        place.run(&format!("protect --files --exclude '{pattern}' URL data/ -- true")).fails(0, &["--exclude covers"]);
+        assert_eq!(listed(&place, "URL"), "photo", "{pattern}");
+        place.run("db verify data").ok();
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn no_reading_leaves_out_the_whole_directory() {
+    for pattern in ["data", "data/", "data/*", "data/**"] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/photo", "tea");
+        write(&place, "data/data/inner", "tea");
+        place
+            .sql(&format!("--files --exclude '{pattern}' URL data/"), "data/app.db", CREATE)
+            .fails(0, &["whole directory"]);
+        assert_eq!(listed(&place, "URL").replace(" data ", " "), "app.db photo", "{pattern}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn stored_paths_stay_protected_until_the_printed_pattern_is_added() {
+    for kind in [Kind::S3, Kind::Server] {
+        let mut place = Place::new(kind);
+        write(&place, "data/.env", "old");
+        write(&place, "data/cache/a", "a");
+        place.sql("--files URL data/", "data/app.db", CREATE).ok();
+        fs::remove_dir_all(place.path("data")).unwrap();
+
+        let start = "URL data/ --exclude '**/.env' --exclude 'data/*.db*' --exclude data/cache";
+        let gated = place.gated(start);
+        assert_eq!(read(&place, "data/.env").unwrap(), "old");
+        for name in [".env", "cache/b", "cache/.env"] {
+            write(&place, &format!("data/{name}"), "new");
+        }
+        stock_write(&place.path("data/app.db"), &insert(2));
+        stock_write(&place.path("data/scratch.db"), CREATE);
+        confirm(&gated);
+        wait_for("the verdict", || (place.run("status data --check").status == 0).then_some(()));
+        let log = gated.capture.stop();
+        assert!(
+            ["`--exclude .env`", "`--exclude '/*.db*'`", "`--exclude /cache`"].iter().all(|it| log.contains(it)),
+            "{log}"
+        );
+
+        // A start in an outage decides as the last one did.
+        place.set_down(true);
+        let running = place.sidecar(start);
+        place.set_down(false);
+        stock_write(&place.path("data/app.db"), &insert(3));
+        running.stop();
+        assert_eq!(listed(&place, "URL"), ".env app.db cache cache/a cache/b");
+
+        write(&place, "data/.env", "secret");
+        let advised = place.run(&format!("protect {start} --exclude .env -- true"));
+        assert!(!advised.fails(0, &[]).contains("`--exclude .env`"));
+        place.run("restore URL copy/").ok();
+        assert_eq!(read(&place, "copy/.env").unwrap(), "new");
+        assert_eq!(stock(&place.path("copy/app.db"), ROWS).trim(), "1,2,3");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_unmounted_bucket_does_not_make_a_stored_database_a_new_one() {
+    let mut place = Place::new(Kind::Folder);
+    place.sql("URL data/", "data/app.db", CREATE).ok();
+    place.set_down(true);
+    place.run("protect URL data/ --exclude 'data/*.db' -- true").fails(1, &["stay protected: app.db", "any mount"]);
+}

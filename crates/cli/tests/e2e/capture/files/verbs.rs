@@ -1,0 +1,95 @@
+//! `status`, `restore`, `ls` and `db history --only`, on a bucket and on a server.
+
+use super::{listed, noise, read, tree, write};
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::CREATE;
+use highwater_base::{Clock as _, rfc3339};
+use serde_json::json;
+use std::fs;
+
+/// Also returns a time before `media/a.txt` was changed, `media/b.jpg` deleted and the database enlarged.
+fn album(kind: Kind) -> (Place, String) {
+    let place = Place::new(kind);
+    write(&place, "data/media/a.txt", "one");
+    write(&place, "data/media/b.jpg", noise(1, 1_000));
+    write(&place, "data/b.jpg", "top");
+    place.sql("--files URL data/", "data/app.db", CREATE).ok();
+    let time = rfc3339::format(highwater_disk::SystemClock::new().wall());
+    let change = "printf second > data/media/a.txt; rm data/media/b.jpg; sqlite3 data/app.db 'CREATE TABLE u (n)'";
+    place.run(&format!("protect URL data/ -- sh -c \"{change}\"")).ok();
+    (place, time)
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn listings_show_what_a_restore_gives() {
+    for kind in [Kind::S3, Kind::Server] {
+        let (place, time) = album(kind);
+        assert_eq!(listed(&place, "URL"), "app.db b.jpg media media/a.txt");
+        assert_eq!(listed(&place, &format!("data '*.jpg' --at {time}")), "b.jpg media/b.jpg");
+        assert_eq!(listed(&place, "URL/media"), "media media/a.txt");
+        assert_eq!(listed(&place, "URL/app.db"), "app.db");
+        assert_eq!(place.run("ls URL --json").json()["bytes"], 3 * 4_096 + 9);
+        assert_eq!(place.run(&format!("ls URL --json --at {time}")).json()["bytes"], 2 * 4_096 + 1_006);
+        assert!(place.run("ls URL").ok().contains("total: 1 database and 2 files, 12.01 KiB"));
+        place.run("ls URL media/b.jpg").fails(3, &["add --at"]);
+
+        let versions =
+            |name: &str| place.run(&format!("db history URL --only {name} --json")).json()["files"]["versions"].take();
+        let (changed, deleted) = (versions("data/media/a.txt"), versions("media/b.jpg"));
+        assert_eq!(json!([changed[0]["bytes"], deleted[0]["bytes"], deleted[1]["deleted"]]), json!([3, 1_000, true]));
+        place.run(&format!("restore URL/media/a.txt first.txt --at {}", changed[0]["time"])).ok();
+        assert_eq!(read(&place, "first.txt").unwrap(), "one");
+        assert!(place.run("db history URL --only app.db").ok().contains("COMMIT"));
+        place.run("db history URL --only none").fails(3, &["no version of none"]);
+
+        assert_eq!(place.run("status URL --json").json()["files"], place.run("db status URL --json").json()["files"]);
+        place.run("status data --check").fails(5, &["not protected"]);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_restore_accepts_each_way_to_name_a_path() {
+    for kind in [Kind::Folder, Kind::Server] {
+        let (place, time) = album(kind);
+        place.run("restore URL all --json").json();
+        assert_eq!(tree(&place.path("all")), tree(&place.path("data")));
+        place.run(&format!("restore URL data/ --at {time}")).fails(6, &["highwater db rollback"]);
+        fs::remove_dir_all(place.path("data")).unwrap();
+        for (n, only) in
+            ["data/media/a.txt", "/media/a.txt", "/srv/data/media", "*.txt", "data/**/a.*"].iter().enumerate()
+        {
+            place.run(&format!("restore URL {n}/ --only '{only}'")).ok();
+            assert_eq!(read(&place, &format!("{n}/media/a.txt")).unwrap(), "second");
+            assert_eq!(place.path(&n.to_string()).read_dir().unwrap().count(), 1, "{only}");
+        }
+        for (source, target, file) in
+            [("media/a.txt", "x", "x"), ("media/a.txt", "y/", "y/a.txt"), ("media", "z", "z/a.txt")]
+        {
+            place.run(&format!("restore URL/{source} {target}")).ok();
+            assert_eq!(read(&place, file).unwrap(), "second");
+        }
+        place.run("restore URL/b.jpg x").fails(6, &["exists with other contents"]);
+        // Neither is the root's file of that name.
+        for only in ["media/b.jpg", "typo/b.jpg"] {
+            place.run(&format!("restore URL none/ --only {only}")).fails(3, &["add --at"]);
+        }
+        assert!(!place.run(&format!("restore URL none/ --only typo --at {time}")).fails(3, &[]).contains("add --at"));
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_time_before_the_history_fails_and_names_the_oldest() {
+    let (place, _) = album(Kind::Folder);
+    for command in ["restore URL copy/", "restore URL/app.db copy.db", "ls URL"] {
+        let early = place.run(&format!("{command} --at '1d ago'"));
+        let oldest = early.fails(2, &["The oldest time"]).split_whitespace().last().unwrap();
+        place.run(&format!("{command} --at {oldest}")).ok();
+    }
+    let empty = Place::new(Kind::Folder);
+    empty.run("protect --files URL data/ -- true").ok();
+    empty.run("restore URL copy/").ok();
+    empty.run("restore URL copy/ --at '0s ago'").ok();
+}

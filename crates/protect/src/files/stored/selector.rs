@@ -1,0 +1,55 @@
+//! Which stored paths a command covers, and where a restore puts them.
+
+use crate::tree::exclude::with_folders;
+use crate::tree::glob::{ANY_FOLDERS, WILDCARDS, path_matches};
+use std::path::{Component, Path, PathBuf};
+
+/// Some paths of a directory, each with all that it holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Selector {
+    /// One path. The empty one is the whole directory.
+    Path(PathBuf),
+    /// The paths that match from the root.
+    Pattern(String),
+    /// One path, which is restored under another name.
+    Renamed {
+        /// The stored path.
+        from: PathBuf,
+        /// Its path in the target. The empty one is the target itself.
+        to: PathBuf,
+    },
+}
+
+impl Selector {
+    /// What a user may mean, most literal first. `own_names` are those of the directory itself.
+    #[must_use]
+    pub fn readings(typed: &Path, own_names: &[&Path]) -> Vec<Self> {
+        let names =
+            Vec::from_iter(typed.components().filter(|it| !matches!(it, Component::RootDir | Component::CurDir)));
+        let own = names.iter().position(|name| own_names.contains(&name.as_ref()));
+        let starts = std::iter::once(0).chain(own.map(|at| at + 1));
+        let paths = Vec::from_iter(starts.map(|start| PathBuf::from_iter(&names[start..])));
+        let patterns = paths.iter().filter_map(|path| path.to_str()).filter(|text| text.contains(WILDCARDS));
+        // As with `--exclude`, a pattern without a slash matches at any depth.
+        let depth = if typed.components().count() == 1 { format!("{ANY_FOLDERS}/") } else { String::new() };
+        let patterns = patterns.map(|pattern| Self::Pattern(format!("{depth}{pattern}")));
+        paths.iter().cloned().map(Self::Path).chain(patterns).collect()
+    }
+
+    /// Whether it covers this stored path.
+    #[must_use]
+    pub fn matches(&self, name: impl AsRef<Path>) -> bool {
+        match self {
+            Self::Path(path) | Self::Renamed { from: path, .. } => name.as_ref().starts_with(path),
+            Self::Pattern(pattern) => with_folders(name.as_ref()).any(|path| path_matches(pattern, path)),
+        }
+    }
+
+    /// Where a restore puts this path, or a folder above it. `None` if it has no place in the target.
+    #[must_use]
+    pub fn destination(&self, name: &Path) -> Option<PathBuf> {
+        let Self::Renamed { from, to } = self else { return Some(name.to_owned()) };
+        Some(to.iter().chain(name.strip_prefix(from).ok()?).collect())
+    }
+}

@@ -1,0 +1,168 @@
+//! Decides what `--exclude` leaves out. A further reading of a pattern never ends the protection of a stored path.
+
+use super::outage::outlast;
+use crate::config::{Catalog, Config, Contact};
+use crate::error::Result;
+use crate::files::{Remembered, Stored};
+use crate::inventory::protected_roots;
+use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
+use crate::tree::exclude::{Exclusions, is_excluded, with_folders};
+use crate::tree::files::OsFiles;
+use crate::tree::{Tree, glob, names, readings};
+use highwater_sqlite::capture::{Options, quoted};
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// A reading that matches more stored paths is not used, because each local record lists them.
+const KEPT_MAX: usize = 1_000;
+
+pub(super) fn decide(
+    config: &Config,
+    catalog: &dyn Catalog,
+    patterns: &[String],
+    contact: Contact,
+) -> Result<Exclusions> {
+    warn_of_plain_only("--files-log", &config.files.logs, &config.path);
+    warn_of_plain_only("--leave-alone", &config.left_alone, &config.path);
+    let mut exclusions = Exclusions::plain(patterns);
+    let wanted = wanted_readings(patterns, &config.path);
+    if wanted.is_empty() {
+        return Ok(exclusions);
+    }
+    let stored = find_stored(config, catalog, &exclusions, contact)?;
+    for (reading, pattern) in wanted {
+        let Some(kept) = stored.matching(&reading, patterns) else {
+            let advice =
+                readings::as_plain(&reading).map_or("name each path".to_owned(), |it| format!("add {}", flag(&it)));
+            log!(
+                "warning: {} does not leave out {reading}, because {} cannot show what is stored already. To exclude that \
+                 in any case, {advice}",
+                flag(pattern),
+                config.url
+            );
+            continue;
+        };
+        if !kept.is_empty() {
+            warn_of_kept(pattern, &reading, &kept);
+        }
+        if kept.len() <= KEPT_MAX {
+            exclusions.readings.insert(reading, kept);
+        }
+    }
+    Ok(exclusions)
+}
+
+/// Each with its pattern.
+fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<String, &'a str> {
+    let mut wanted = BTreeMap::new();
+    for pattern in patterns {
+        for reading in readings::of(pattern, directory) {
+            if readings::is_root(&reading) {
+                log!(
+                    "warning: {} is read from inside {}, and does not leave out that whole directory. To exclude a path \
+                     in it, use --exclude /PATH",
+                    flag(pattern),
+                    directory.display()
+                );
+            } else {
+                wanted.insert(reading, pattern.as_str());
+            }
+        }
+    }
+    wanted
+}
+
+/// What is known of the stored paths.
+enum Known {
+    Listed(BTreeSet<PathBuf>),
+    /// The URL cannot be read, and the last run here has used these.
+    LastRun(Exclusions),
+}
+
+impl Known {
+    /// The stored paths and folders that only the reading would leave out. `None` if they are unknown.
+    fn matching(&self, reading: &str, patterns: &[String]) -> Option<BTreeSet<String>> {
+        let stored = match self {
+            Self::Listed(stored) => stored,
+            Self::LastRun(last) => return last.readings.get(reading).cloned(),
+        };
+        let mut kept = BTreeSet::new();
+        for path in stored.iter().filter(|path| !is_excluded(patterns, path)) {
+            // A file such as `trade-journal` is left out together with `trade`.
+            let owner = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
+            let matched = with_folders(path).chain(owner.as_deref()).filter(|it| glob::path_matches(reading, it));
+            kept.extend(matched.map(|it| it.to_string_lossy().into_owned()));
+        }
+        Some(kept)
+    }
+}
+
+fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, contact: Contact) -> Result<Known> {
+    let root = config.path.canonicalize()?;
+    // Only folders show a mirror, so no file is opened.
+    let captured = Tree::new(OsFiles::default(), root.clone(), plain).scan(&|path| path.is_file())?.captured;
+    if contact != Contact::Failed
+        && let Ok(mut stored) = list(config, catalog, Duration::ZERO)
+    {
+        // A bucket that is not mounted looks empty, and only the start of such a database notices that.
+        stored.extend(captured.iter().filter_map(|file| file.strip_prefix(&root).ok()).map(PathBuf::from));
+        return Ok(Known::Listed(stored));
+    }
+    // Only a directory with a captured database starts in an outage.
+    if captured.is_empty() {
+        match list(config, catalog, config.options.timeout) {
+            Ok(stored) => return Ok(Known::Listed(stored)),
+            Err(error) if error.is_outage() => return Err(error),
+            // The start meets this again, and may be able to repair it.
+            Err(_) => {}
+        }
+    }
+    let of_databases = || protected_roots(captured.iter()).remove(&root).map(|record| record.excluded);
+    Ok(Known::LastRun(Remembered::exclusions(&root).or_else(of_databases).unwrap_or_default()))
+}
+
+fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTreeSet<PathBuf>> {
+    let url = config.url.trim_end_matches('/');
+    let listing = outlast(url, timeout, || catalog.list(url))?;
+    let options = Options { timeout, ..config.options.clone() };
+    let files = if listing.catalogs.contains("") { Stored::salvage(url, &options)? } else { None };
+    let databases = listing.databases.iter().filter(|name| !files.as_ref().is_some_and(|files| files.is_deleted(name)));
+    Ok(databases.map(PathBuf::from).chain(files.iter().flat_map(Stored::paths).map(PathBuf::from)).collect())
+}
+
+fn flag(pattern: &str) -> String {
+    format!("--exclude {}", quoted(pattern))
+}
+
+fn warn_of_kept(pattern: &str, reading: &str, kept: &BTreeSet<String>) {
+    let flags = match readings::as_plain(reading) {
+        Some(plain) => flag(&plain),
+        None => {
+            Vec::from_iter(kept.iter().take(KEPT_MAX).map(|path| flag(&format!("/{}", glob::escape(path))))).join(" ")
+        }
+    };
+    let others = if kept.len() > KEPT_MAX { ", and so do new paths like them" } else { "" };
+    log!(
+        "warning: {} names paths that are stored already, which stay protected{others}: {}. To exclude them, add \
+         `{flags}`, which does not delete their stored copies",
+        flag(pattern),
+        names(&Vec::from_iter(kept.iter().cloned()))
+    );
+}
+
+/// These flags weaken the protection of stored paths, so they get no further readings.
+fn warn_of_plain_only(flag: &str, patterns: &[String], directory: &Path) {
+    for pattern in patterns {
+        let all = readings::of(pattern, directory);
+        if !all.is_empty() {
+            let plain = all.iter().filter(|it| !readings::is_root(it)).find_map(|it| readings::as_plain(it));
+            let advice = plain.map(|plain| format!(". You may mean {flag} {}", quoted(plain))).unwrap_or_default();
+            log!(
+                "warning: {flag} {} is read from inside {}, with ** as *{advice}",
+                quoted(pattern),
+                directory.display()
+            );
+        }
+    }
+}

@@ -1,7 +1,6 @@
-"""An unchanged program keeps its rows and uploads through the loss of the cluster's leader and of its own disk.
+"""Shows a database, a queue and a PDS through the loss of a disk, and fails unless each keeps its promise.
 
-The program is interop/applications/drivers/photos.py: a web server with stock SQLite that knows nothing of Highwater.
-This fails if a row or a file that a client saw confirmed is missing. It needs only Python's standard library.
+It needs only Python's standard library.
 """
 
 import argparse
@@ -10,49 +9,39 @@ import shutil
 import signal
 import sys
 import tempfile
-from contextlib import ExitStack
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "interop/applications"))
 
-from check import Instance, Trial
+import scene_database
+import scene_pds
+import scene_queue
+from check import Trial
 from file_programs import Photos
+from scenes import say
 
 # Confirmed writes before each fault.
 WRITES = 50
 
 
-def say(text: str) -> None:
-    print(f"demo: {text}", flush=True)
+@contextmanager
+def scene(folder: Path) -> Iterator[tuple[Path, ExitStack]]:
+    """Each scene has its own files, and its processes end before the next one starts."""
+    folder.mkdir()
+    with ExitStack() as cleanup:
+        yield folder, cleanup
 
 
-def demonstrate(trial: Trial) -> None:
-    say("starting a cluster of three nodes")
-    trial.start_cluster()
-
-    say("starting an unchanged Python and SQLite web server under `highwater protect --files --gate`")
-    first = Instance(trial, "first-machine")
-    say("clients are adding rows through the gate, each with an uploaded file")
-    with first.under_load():
-        before_kill = len(trial.confirmed)
-        say(f"{before_kill} rows confirmed; killing the leader and deleting its data")
-        leader = trial.wipe_leader()
-        first.confirm_writes()
-        say(f"{len(trial.confirmed)} rows confirmed, and no request failed; killing the program and wiping its disk")
-        first.wipe()
-
-    say("starting the same command on an empty disk, and asking the program for its rows and files")
-    Instance(trial, "second-machine").verify()
-    trial.check_restore()
-
-    confirmed, lost = len(trial.confirmed), len(trial.missing)
-    print()
-    print(f"  confirmed {confirmed:5}  rows, {confirmed - before_kill} of them while node {leader} died or was down")
-    print(f"  restored  {confirmed - lost:5}  of them with their uploads, from the other two nodes")
-    print(f"  lost      {lost:5}")
-    print(flush=True)
-    if trial.missing:
-        sys.exit(f"confirmed rows or uploads are missing: {sorted(trial.missing)[:10]}")
+def demonstrate(options: argparse.Namespace, root: Path) -> None:
+    with scene(root / "database") as (folder, cleanup):
+        scene_database.show(Trial(Photos(), options, folder, cleanup))
+    with scene(root / "queue") as (folder, cleanup):
+        scene_queue.show(Trial(Photos(), options, folder, cleanup))
+    with scene(root / "pds") as (folder, cleanup):
+        scene_pds.show(options.built.resolve() / "highwater", folder, cleanup)
 
 
 def main() -> int:
@@ -64,9 +53,9 @@ def main() -> int:
     for name in [name for name in os.environ if name.startswith("HIGHWATER_")]:
         del os.environ[name]
     folder = Path(tempfile.mkdtemp(prefix="highwater-demo-"))
+    started = time.monotonic()
     try:
-        with ExitStack() as cleanup:
-            demonstrate(Trial(Photos(), options, folder, cleanup))
+        demonstrate(options, folder)
     except KeyboardInterrupt:
         shutil.rmtree(folder, ignore_errors=True)
         say("interrupted")
@@ -76,7 +65,7 @@ def main() -> int:
         say(f"the logs are in {folder}")
         return 1
     shutil.rmtree(folder)
-    say("passed: every row and upload that a client saw confirmed is back")
+    say(f"all three scenes passed in {time.monotonic() - started:.0f} s")
     return 0
 
 

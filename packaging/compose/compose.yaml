@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/operations/containers.md says how to create ./secrets.
+# Three nodes on one machine. docs/operations/cluster.md says how to create ./secrets.
 name: highwater
 
 x-node: &node

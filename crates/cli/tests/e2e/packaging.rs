@@ -180,3 +180,28 @@ fn version_names_the_commit() {
     let is_checkout = std::path::Path::new("../../.git").exists();
     assert!(!is_checkout || !version.contains("unknown"), "{version}");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn fenced_container_waits_until_its_marker_is_deleted() {
+    let folder = folder();
+    let marker = folder.path().join("state/fenced");
+    let wrapped = |script: &str| {
+        let mut command = program(packaged("unless-fenced"));
+        command.args([text(&marker), "sh", "-c", script]).current_dir(folder.path());
+        command
+    };
+    ProcessOutput::of(&mut wrapped("read status; exit $status"), b"7\n").fails(7, &[]);
+    assert!(!marker.exists(), "a crash must allow a restart");
+
+    // An instance can learn of the takeover while it stops.
+    let stopped = "trap 'sleep 0.2; exit 100' TERM; kill $PPID; for _ in $(seq 600); do sleep 0.1; done";
+    ProcessOutput::of(&mut wrapped(stopped), b"").fails(100, &[]);
+
+    let log = folder.path().join("log");
+    let stderr = fs::File::create(&log).expect("created");
+    let mut restarted = wrapped("test ! -e state/fenced").stderr(stderr).spawn().expect("it runs");
+    crate::fixture::wait_for("the notice", || fs::read_to_string(&log).ok().filter(|log| log.contains("was fenced")));
+    fs::remove_file(&marker).expect("the marker exists");
+    assert!(restarted.wait().expect("it ends").success());
+}

@@ -102,7 +102,7 @@ function Console({ route }: { route: string }): VNode | null {
         {session.get("key") && <button onClick={() => restart("key", "")}>Sign out</button>}
       </header>
       <main tabIndex={-1}>
-        <Banner admin={admin} listsQueues={!item && ["Queues", "Dead letters"].includes(current)} />
+        <Banner admin={admin} showsDeadLetters={!item && ["Overview", "Queues", "Dead letters"].includes(current)} />
         {Item && item ? <Item key={item} name={item} admin={admin} /> : <List />}
       </main>
     </>

@@ -1,6 +1,7 @@
 import type { ComponentChildren, VNode } from "preact";
 import { useState } from "preact/hooks";
 import { type Loaded, session } from "./api";
+import { Prose } from "./prose";
 
 export type Tone = "good" | "warn" | "bad";
 type Children = { children?: ComponentChildren };
@@ -64,14 +65,14 @@ export function Card({ title, of, children }: { title: string; of?: Loaded<unkno
   return (
     <section aria-label={title}>
       <h2>{title}</h2>
-      {of?.error && <p role="alert" class="bad">{of.error.message}{of.data ? " Showing the last response." : ""}</p>}
+      {of?.error && <p role="alert" class="bad"><Prose text={of.error.message} />{of.data ? " Showing the last response." : ""}</p>}
       {!of || of.data ? children : !of.error && <p class="muted">Loading…</p>}
     </section>
   );
 }
 
-export function Table({ head, rows = [], empty }: { head: string[]; rows?: ComponentChildren[][]; empty?: string }): VNode {
-  if (!rows.length) return <p class="muted">{empty}</p>;
+export function Table({ head, rows = [], empty = "" }: { head: string[]; rows?: ComponentChildren[][]; empty?: string }): VNode {
+  if (!rows.length) return <p class="muted"><Prose text={empty} /></p>;
   return (
     <div class="scroll" tabIndex={0}>
       <table>
@@ -118,7 +119,7 @@ export function Form({ submit, label, confirm, typed, disabled, quiet, action, c
     <form onSubmit={run}>
       {children}
       <button aria-label={label} aria-disabled={state.busy || disabled} class={confirm ? "danger" : quiet ? "" : "primary"}>{submit}{state.busy && "…"}</button>
-      {state.error && <p role="alert" class="bad">{state.error}</p>}
+      {state.error && <p role="alert" class="bad"><Prose text={state.error} /></p>}
       {typeof state.done === "string" && <p role="status" class="good">{state.done}</p>}
     </form>
   );

@@ -208,7 +208,8 @@ test("the overview opens with its history, says what a lost node would cost, and
   assert.ok(samples.at(-1).requests > 0, JSON.stringify(samples));
   await page.reload();
   assert.ok(Number(await page.locator(".chart").first().getAttribute("data-samples")) >= samples.length);
-  await page.getByRole("alert").waitFor({ state: "detached" });
+  await page.getByRole("alert").filter({ hasText: /^Notice/ }).getByText("the queue failed holds 1 dead letter").waitFor();
+  assert.equal(await page.getByRole("alert").getByRole("listitem").count(), 1);
   await see("Spool ledger: nothing lost, but writes would wait");
   await see("Spool events: the latest writes can be lost");
   await page.getByRole("cell", { name: "leader", exact: true }).waitFor();
@@ -221,6 +222,8 @@ test("the overview opens with its history, says what a lost node would cost, and
   await see("PDS: no majority would be left");
   await page.getByRole("alert").getByText("node 3 is down").waitFor();
   await page.getByRole("alert").filter({ hasText: "Outage" }).getByText("writes to spool ledger wait").waitFor();
+  await see(/\d related problems/);
+  assert.doesNotMatch(await page.locator(".banner").innerText(), /missing, stale or moving/);
   await shot("node-down");
 });
 

@@ -3,7 +3,7 @@ import { useState } from "preact/hooks";
 import { type Loaded, api, session, useApi } from "../api";
 import { type Draft, useDraft } from "../draft";
 import type { Spool } from "../durability";
-import { Badge, Card, Form, Link, Meter, Search, Table, commaList, listed, useSlice } from "../ui";
+import { Badge, Card, Form, Link, Meter, Search, Table, commaList, listed, plural, useSlice } from "../ui";
 import { Keys } from "./keys";
 import { type Account, LIMITS, LIMIT_NAMES, type Limit, type Plan, amount } from "./plans";
 
@@ -44,6 +44,11 @@ function Fields({ plans, draft }: { plans: Plan[]; draft?: Draft }): VNode {
   );
 }
 
+function PdsHint(): VNode | null {
+  const total = useApi<{ accounts: unknown[] }>("/v1/pds/accounts").data?.accounts.length;
+  return total ? <p class="muted">Apart from tenants, this server hosts <a href="#pds">{plural(total, "PDS account")}</a>.</p> : null;
+}
+
 export function AccountsPage(): VNode {
   const accounts = useApi<{ accounts: Account[] }>("/v1/accounts");
   const plans = useApi<{ plans: Plan[] }>("/v1/plans");
@@ -59,12 +64,13 @@ export function AccountsPage(): VNode {
   const create = (field: (name: string) => string): Promise<unknown> => api("POST", "/v1/accounts", { name: field("name"), plan: field("plan"), buckets: commaList(field("buckets")) });
   return (
     <>
-      <Card title="Accounts" of={accounts}>
+      <Card title="Tenant accounts" of={accounts}>
         <Search label="Name or bucket contains" onSearch={setText} />
-        <Table head={["Name", "State", "Plan", "Buckets", "Nearest limit"]} rows={rows} empty="No accounts here. An account is a tenant with its own keys, queues and limits." />
+        <Table head={["Name", "State", "Plan", "Buckets", "Nearest limit"]} rows={rows} empty="No tenant accounts here. A tenant has its own keys, queues and limits." />
         {pager}
+        <PdsHint />
       </Card>
-      <Card title="New account" of={plans}>
+      <Card title="New tenant account" of={plans}>
         {plans.data?.plans.length
           ? <Form submit="Create account" action={create}><label>Name <input name="name" required /></label><Fields plans={plans.data.plans} /></Form>
           : <p><a href="#plans">Create a plan</a> first.</p>}

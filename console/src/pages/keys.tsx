@@ -3,7 +3,18 @@ import { useState } from "preact/hooks";
 import { adoptKey, api, session, useApi } from "../api";
 import { Badge, Card, Form, Link, Search, Table, commaList, time, useSlice } from "../ui";
 
-const SCOPES = ["send", "receive", "manage", "read", "append", "create", "snapshot", "delete", "metrics", "admin"];
+const SCOPES: Record<string, string> = {
+  send: "Send messages to queues",
+  receive: "Receive and settle messages",
+  manage: "Create, change and delete queues and spools",
+  read: "Read streams, databases and files",
+  append: "Write to streams and databases",
+  create: "Create streams and databases",
+  snapshot: "Store snapshots and files, and drop old history",
+  delete: "Delete streams, databases and directories",
+  metrics: "Read the server's metrics and status",
+  admin: "Do everything, also with keys and accounts",
+};
 
 interface Key {
   id: string;
@@ -14,6 +25,15 @@ interface Key {
   state: string;
   expires_ms: number | null;
   sqs_access_key_id: string | null;
+}
+
+function Scope({ name }: { name: string }): VNode {
+  return (
+    <div>
+      <label class="check"><input type="checkbox" name="scope" value={name} aria-describedby={`scope-${name}`} /> {name}</label>
+      <div id={`scope-${name}`} class="muted">{SCOPES[name]}</div>
+    </div>
+  );
 }
 
 function SqsCredential({ of: key }: { of: Key }): VNode {
@@ -41,7 +61,7 @@ export function Keys({ account }: { account?: string }): VNode {
   const [text, setText] = useState("");
   const matches = (key: Key): boolean => [key.id, key.note, key.account, key.state, ...key.scopes, ...key.prefixes].join(" ").toLowerCase().includes(text.toLowerCase());
   const [shown, pager] = useSlice(keys.data?.keys.filter((key) => (account ? key.account === account : matches(key))) ?? []);
-  const scopes = SCOPES.filter((scope) => !account || !["metrics", "admin"].includes(scope));
+  const scopes = Object.keys(SCOPES).filter((scope) => !account || !["metrics", "admin"].includes(scope));
   const rows = shown.map((key) => [
     <code>{key.id}</code>,
     <Badge tone={key.state === "active" ? "good" : "bad"}>{key.state}</Badge>,
@@ -73,7 +93,7 @@ export function Keys({ account }: { account?: string }): VNode {
       {keys.data && (
         <Card title="New key">
           <Form submit="Create key" action={create}>
-            <div class="row full">{scopes.map((scope) => <label class="check"><input type="checkbox" name="scope" value={scope} /> {scope}</label>)}</div>
+            <div class="fields full">{scopes.map((scope) => <Scope name={scope} />)}</div>
             <label>Note <input name="note" /></label>
             <label>Prefixes <input name="prefixes" placeholder="all; or a, b" /></label>
             {!account && <label>Account <input name="account" placeholder="none" /></label>}

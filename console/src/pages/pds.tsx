@@ -1,6 +1,7 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { api, useApi } from "../api";
+import { Prose } from "../prose";
 import { Badge, Card, Facts, Form, Link, Meter, Search, Table, ago, count, plural, time, useSlice } from "../ui";
 import { type PdsAccount, PdsState } from "./pds-account";
 
@@ -45,7 +46,7 @@ function Relays({ status }: { status: Status }): VNode {
   const [subscribers, pager] = useSlice(status.subscribers);
   return (
     <>
-      {status.warnings.map((warning) => <p class="warn">{warning}</p>)}
+      {status.warnings.map((warning) => <p class="warn"><Prose text={warning} /></p>)}
       <Facts of={{
         "Public URL": status.public_url,
         "Newest event": count(status.stream.newest),
@@ -70,7 +71,9 @@ function NewAccount(): VNode {
   const invite = async (field: (name: string) => string): Promise<string> => `Invite code: ${(await api<{ code: string }>("POST", "/v1/pds/invites", { uses: +field("uses") })).code}`;
   return (
     <Card title="New PDS account">
+      <p class="warn">An account that you create here has a <code>did:web</code> identity, which can never move to another server. That suits a bot.</p>
       <Form submit="Create account" action={create}><label>Handle <input name="handle" placeholder="generated" /></label></Form>
+      <p class="muted">Invite a person instead. If <code>pds.plc_rotation_key_file</code> is set, a sign-up gets a <code>did:plc</code>, which can move.</p>
       <Form submit="Create invite code" action={invite}><label>Sign-ups allowed <input name="uses" type="number" min={1} required defaultValue="1" /></label></Form>
     </Card>
   );

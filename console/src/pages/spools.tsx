@@ -2,10 +2,11 @@ import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { type Loaded, api, useApi } from "../api";
 import { type Spool, type Verdict, promises } from "../durability";
+import { Prose } from "../prose";
 import { Badge, Card, Form, Table, count, time } from "../ui";
 
 export function Verdicts({ of }: { of: Verdict[] }): VNode {
-  return <ul class="verdicts">{of.map(([tone, text]) => <li class={tone}><span>{text}</span></li>)}</ul>;
+  return <ul class="verdicts">{of.map(([tone, text]) => <li class={tone}><span><Prose text={text} /></span></li>)}</ul>;
 }
 
 function describeCopy(copy: Spool["copies"][number], spool: Spool): string {

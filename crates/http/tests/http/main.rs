@@ -5,6 +5,7 @@
 mod backups;
 mod bodies;
 mod browsers;
+mod directories;
 mod event_source;
 mod events;
 mod expiry;

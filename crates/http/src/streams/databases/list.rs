@@ -1,5 +1,6 @@
 //! `GET /v1/databases`: a page of the databases that a key may read.
 
+use super::directories;
 use super::query::DatabaseQuery;
 use super::reader::Databases;
 use crate::auth::{Authority, RequestHead};
@@ -12,7 +13,7 @@ use futures_util::future::try_join_all;
 use highwater_api::databases::{Database, DatabasePage};
 use highwater_control::Scope;
 use highwater_node::Handle;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use std::time::{Duration, Instant};
 
 /// Databases in one page. Each takes up to three reads.
@@ -21,7 +22,7 @@ const LIMIT_MAX: usize = 100;
 /// The limit on pages of streams that one request scans, even if they hold no database.
 const SCANS_MAX: usize = 200;
 
-/// Databases in one request whose sources are looked up, whether or not they are listed themselves.
+/// Directories and databases that one request looks up, whether or not they are listed themselves.
 const LOOKUPS_MAX: usize = 1_000;
 
 /// Databases that are looked up at once, because each takes several round trips between nodes.
@@ -40,26 +41,58 @@ struct Page {
     limit: Option<usize>,
     /// Only this database, without a scan.
     path: Option<String>,
+    /// Also names the protected directories.
+    #[serde(default)]
+    directories: bool,
 }
 
-pub(super) async fn list(
-    app: &Context<Handle>,
-    databases: &Databases,
-    head: &RequestHead,
-) -> Result<DatabasePage, Error> {
+#[derive(Serialize)]
+pub(super) struct Listing {
+    #[serde(flatten)]
+    page: DatabasePage,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    directories: Option<Vec<String>>,
+}
+
+/// A page, and the paths beside its databases' that may be directories.
+struct Found {
+    page: DatabasePage,
+    other_paths: Vec<String>,
+}
+
+pub(super) async fn list(app: &Context<Handle>, databases: &Databases, head: &RequestHead) -> Result<Listing, Error> {
     let authority = Authority::of(head)?;
     authority.permit_anywhere(Scope::Read)?;
-    let invalid = || {
-        let message =
-            format!("the parameters are path, or prefix, limit (1 to {LIMIT_MAX}) and the cursor of the previous page");
-        Error::new(Code::InvalidRequest, message)
-    };
-    let Query(page): Query<Page> = Query::try_from_uri(&head.uri).map_err(|_| invalid())?;
+    let Query(query): Query<Page> = Query::try_from_uri(&head.uri).map_err(|_| invalid())?;
+    let Found { page, other_paths: mut paths } = find(app, databases, authority, &query).await?;
+    if !query.directories {
+        return Ok(Listing { page, directories: None });
+    }
+    paths.extend(page.databases.iter().map(|database| database.path.clone()));
+    let directories = directories::at_or_above(&app.service, authority, &paths).await?;
+    Ok(Listing { page, directories: Some(directories) })
+}
+
+fn invalid() -> Error {
+    let message = format!(
+        "the parameters are path, or prefix, limit (1 to {LIMIT_MAX}) and the cursor of the previous page; \
+         directories is true or false"
+    );
+    Error::new(Code::InvalidRequest, message)
+}
+
+async fn find(
+    app: &Context<Handle>,
+    databases: &Databases,
+    authority: &Authority,
+    page: &Page,
+) -> Result<Found, Error> {
     if let Some(path) = &page.path {
         authority.permit(&[Scope::Read], path)?;
         let is_database = is_database(&app.service, path).await?;
         let found = if is_database { entry(&app.service, databases, authority, path).await? } else { None };
-        return Ok(DatabasePage { databases: Vec::from_iter(found), cursor: None });
+        let page = DatabasePage { databases: Vec::from_iter(found), cursor: None };
+        return Ok(Found { page, other_paths: vec![path.clone()] });
     }
     let limit = Some(page.limit.unwrap_or(LIMIT_MAX)).filter(|limit| (1..=LIMIT_MAX).contains(limit));
     let limit = limit.ok_or_else(invalid)?;
@@ -67,6 +100,7 @@ pub(super) async fn list(
 
     let is_wanted = |path: &str| path.starts_with(&page.prefix) && authority.permit(&[Scope::Read], path).is_ok();
     let mut listed = Vec::new();
+    let mut other_paths = Vec::new();
     let mut scans = 0;
     let mut lookups = 0;
     let started = Instant::now();
@@ -84,6 +118,13 @@ pub(super) async fn list(
         let (streams, after) = app.service.list_streams(from, limit - listed.len()).await?;
         next = after;
         scans += 1;
+        // No database leads to a directory that is empty, or has lost everything.
+        for path in streams.iter().filter_map(directories::of_stream) {
+            if page.directories && is_wanted(path) {
+                other_paths.push(path.to_owned());
+                lookups += 1;
+            }
+        }
         let found = streams.into_iter().filter(|stream| stream.content_type == DATABASE_CONTENT_TYPE);
         let paths = Vec::from_iter(found.map(|stream| stream.path));
         lookups += paths.len();
@@ -95,7 +136,8 @@ pub(super) async fn list(
             break;
         }
     }
-    Ok(DatabasePage { databases: listed, cursor: next.map(page_cursor::render) })
+    let page = DatabasePage { databases: listed, cursor: next.map(page_cursor::render) };
+    Ok(Found { page, other_paths })
 }
 
 /// The deleted ancestors to list with this database. A scan does not return deleted streams, so each is listed with its

@@ -2,6 +2,7 @@
 
 mod branch;
 mod copies;
+mod directories;
 pub mod format;
 mod history;
 mod list;

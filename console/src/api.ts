@@ -24,26 +24,26 @@ export async function adoptKey(creation: Promise<string>): Promise<void> {
 export const DATABASE_TYPE = "application/vnd.ursula.sqlite-vfs.v2";
 
 /** A node that is paused or cut off accepts a connection and never responds. */
-const READ_TIMEOUT_MS = 10_000;
+export const READ_TIMEOUT_MS = 10_000;
 const RETRY_MS = 2000;
 
 export const streamUrl = (path: string): string => `/v1/stream/${path.split("/").map(encodeURIComponent).join("/")}`;
 
-/** Rejects with an `ApiError` unless the status is a success. */
-export async function request(method: string, path: string, body?: object, signal?: AbortSignal): Promise<Response> {
+/** Rejects with an `ApiError` unless the status is a success. A body that is not text is sent as JSON. */
+export async function request(method: string, path: string, body?: object | string, signal?: AbortSignal, extraHeaders: Record<string, string> = {}): Promise<Response> {
   const url = new URL(path, location.origin);
   if (session.get("account") && !url.searchParams.has("account") && /^\/v1\/(queues|spools|limits|tasks)/.test(path)) url.searchParams.set("account", session.get("account"));
-  const headers: Record<string, string> = body ? { "Content-Type": "application/json" } : {};
+  const headers: Record<string, string> = { ...(body ? { "Content-Type": "application/json" } : {}), ...extraHeaders };
   const key = session.get("key");
   if (key) headers.Authorization = `Bearer ${key}`;
-  const response = await fetch(url, { method, headers, body: JSON.stringify(body), signal, cache: "no-store" }).catch(() => {
+  const response = await fetch(url, { method, headers, body: typeof body === "string" ? body : JSON.stringify(body), signal, cache: "no-store" }).catch(() => {
     throw new ApiError(0, `Cannot reach this node.${["GET", "HEAD"].includes(method) ? "" : " The request may or may not have taken effect."}`);
   });
   if (response.ok) return response;
   const json = await response.json().catch(() => ({}));
   if (response.status === 401 && ["GET", "HEAD"].includes(method)) {
     await keyArrival;
-    if (session.get("key") !== key) return request(method, path, body, signal);
+    if (session.get("key") !== key) return request(method, path, body, signal, extraHeaders);
   }
   if (response.status === 401) dispatchEvent(new Event("unauthorized"));
   throw new ApiError(response.status, json.detail ?? json.error?.message ?? json.message ?? `HTTP ${response.status}`, response.headers);

@@ -40,6 +40,16 @@ export async function shot(name) {
   await page.setViewportSize(WIDE);
 }
 
+/** Presses a button and returns its question. `reply` is the text to type, or false to cancel. */
+export async function confirm(name, reply) {
+  const question = page.waitForEvent("dialog").then(async (dialog) => {
+    await (reply === false ? dialog.dismiss() : dialog.accept(reply));
+    return dialog.message();
+  });
+  await click(name);
+  return question;
+}
+
 /** Copies one of the page's commands, runs it in a shell, and returns it. */
 export async function runCommand(name, suffix = "") {
   const button = page.getByRole("button", { name: `Copy the ${name} command` });

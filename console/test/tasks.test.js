@@ -8,7 +8,7 @@ import { createServer } from "node:http";
 import { dirname } from "node:path";
 import { after, afterEach, before, test } from "node:test";
 import { clearInterval, setInterval } from "node:timers";
-import { MARKUP, binary, click, dir, errors, fill, get, highwater, page, post, put, runCommand, see, shot, start, stop, url } from "./harness.js";
+import { MARKUP, binary, click, confirm, dir, errors, fill, get, highwater, page, post, put, runCommand, see, shot, start, stop, url } from "./harness.js";
 
 const row = (name) => page.getByRole("row", { name });
 const button = (name) => page.getByRole("button", { name, exact: true });
@@ -20,16 +20,6 @@ const relay = createServer((request, response) => {
   response.writeHead(isCrawl ? crawlStatus : 200, { "Content-Type": "application/json", Connection: "close" });
   response.end(JSON.stringify(isCrawl ? { error: "HostBanned", message: MARKUP } : { hostname: "localhost", seq: 0, accountCount: 1, status: "active" }));
 });
-
-/** Presses a button and returns its question. `reply` is the text to type, or false to cancel. */
-async function confirm(name, reply) {
-  const question = page.waitForEvent("dialog").then(async (dialog) => {
-    await (reply === false ? dialog.dismiss() : dialog.accept(reply));
-    return dialog.message();
-  });
-  await click(name);
-  return question;
-}
 
 /** Reaches an element with the Tab key alone, and presses a key there. */
 async function tabTo(target, key) {

@@ -2,8 +2,8 @@ import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { api, streamUrl, useApi } from "../api";
 import { Command } from "../command";
+import type { Commit, Database } from "../stored/listing";
 import { Card, Form, Link, Table, bytes, count, time, usePages } from "../ui";
-import type { Commit, Database } from "./databases";
 
 /** With neither field, the last commit. */
 interface Point {

@@ -1,12 +1,15 @@
 import type { VNode } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
-import { api, streamUrl, useApi, useLoaded } from "../api";
+import { api, useApi, useLoaded } from "../api";
 import type { Group } from "../durability";
+import { deleteDatabase } from "../stored/deletion";
+import { type Database, list, ownerOf } from "../stored/listing";
 import { Badge, Card, Facts, Form, Link, bytes, count, duration, listed, time } from "../ui";
 import { describeLag, useOffsite } from "./backup";
 import { History } from "./database-history";
 import { PendingJobs } from "./database-jobs";
-import { type Database, type DatabaseList, describeCommit, restorable } from "./databases";
+import { describeCommit, describeRetention, leaveDeleted, restorable } from "./database-parts";
+import { DirectoryPage } from "./directory";
 
 interface Writers {
   writers: { epoch: number; lineage: string; claimed_ms: number | null }[];
@@ -58,10 +61,11 @@ function describeWriter({ epoch, source, copies }: Database, { writers: [writer]
   return `${host ? `${host}, with` : "the file whose status shows"} epoch ${epoch}${writer?.claimed_ms ? `, since ${time(writer.claimed_ms)}` : ""}`;
 }
 
-function Delete({ database: { path, stored_bytes, branches } }: { database: Database }): VNode {
+function Delete({ database: { path, stored_bytes, branches }, directory }: { database: Database; directory?: string }): VNode {
+  const lacking = directory ? ` A restore of the directory ${directory} will lack it, and a program that runs there may be stopped.` : "";
   const kept = branches.length ? ` These branches keep working: ${listed(branches)}.` : "";
-  const confirm = `Permanently delete the database ${path} and its history (${bytes(stored_bytes)})? Its files stop replicating.${kept}`;
-  return <Form submit="Delete database" confirm={confirm} typed={path} action={() => api("DELETE", streamUrl(path)).then(() => location.assign("#databases"))} />;
+  const confirm = `Permanently delete the database ${path} and its history (${bytes(stored_bytes)})? Its files stop replicating.${lacking}${kept}`;
+  return <Form submit="Delete database" confirm={confirm} typed={path} action={() => deleteDatabase(path).then(leaveDeleted)} />;
 }
 
 function Details({ database, admin }: { database: Database; admin: boolean }): VNode {
@@ -92,14 +96,16 @@ function Details({ database, admin }: { database: Database; admin: boolean }): V
 }
 
 export function DatabasePage({ name, admin }: { name: string; admin: boolean }): VNode {
-  const found = useApi<DatabaseList>(`/v1/databases?path=${encodeURIComponent(name)}`, POLL_MS);
+  const found = useLoaded(name, () => list({ path: name }), POLL_MS);
+  if (found.data?.directories.has(name)) return <DirectoryPage path={name} admin={admin} />;
+  const directory = found.data && ownerOf(found.data, name);
   const database = found.data?.databases[0];
   if (!database) return <Card title={`Database ${name}`} of={found}><p class="muted">There is no such database.</p></Card>;
   const contents = {
     "Last commit": describeCommit(database.last),
     Size: `${bytes(database.database_bytes)}; ${bytes(database.stored_bytes)} stored with its history`,
     Snapshot: describeCommit(database.snapshot),
-    "Can be restored": `${restorable(database)}; history is kept ${database.retention_ms == null ? "for ever" : `for ${duration(database.retention_ms)}`}`,
+    "Can be restored": `${restorable(database)}; history is kept ${describeRetention(database.retention_ms)}`,
     Expires: database.expires_at_ms && time(database.expires_at_ms),
   };
   return (
@@ -109,11 +115,12 @@ export function DatabasePage({ name, admin }: { name: string; admin: boolean }):
         <Facts of={{
           Account: admin && database.owner ? <Link page="accounts" to={database.owner} /> : (database.owner ?? "none"),
           ...(database.error ? { Branches: listed(database.branches) } : contents),
+          Directory: directory && <Link page="databases" to={directory} />,
           "Branch of": database.source && <Link page="databases" to={database.source} />,
         }} />
       </Card>
       {!database.deleted && <Details database={database} admin={admin} />}
-      {!database.deleted && <Card title="Delete"><Delete database={database} /></Card>}
+      {!database.deleted && <Card title="Delete"><Delete database={database} directory={directory} /></Card>}
     </>
   );
 }

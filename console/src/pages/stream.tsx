@@ -1,6 +1,7 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { useApi } from "../api";
+import { subjectOf } from "../stored/paths";
 import { useTail } from "../tail";
 import { Badge, Card, Facts, Link, Table, count } from "../ui";
 
@@ -9,10 +10,12 @@ export function StreamPage({ name }: { name: string }): VNode {
   const tail = useTail(name, paused);
   const family = useApi<{ source: string | null; forks: string[] }>(`/v1/admin/forks?path=${encodeURIComponent(name)}`, 5000);
   const links = (paths: string[]): VNode => <div class="row">{paths.map((path) => <Link page="streams" to={path} />)}</div>;
+  const subject = subjectOf(name, tail.contentType);
   const rows = tail.entries.map((entry) => [count(entry.offset), <pre>{entry.text}</pre>]);
   return (
     <>
       <Card title={`Stream ${name}`} of={family}>
+        {subject && <p>This stream belongs to <Link page="databases" to={subject} />, and is deleted with it.</p>}
         <Facts of={{
           "Content type": tail.contentType,
           "Ends at offset": tail.end !== undefined && count(tail.end),

@@ -24,7 +24,7 @@ function List({ search }: { search: string }): VNode {
   const { data, error } = useApi<{ streams: Stream[]; cursor: string | null }>(`/v1/admin/streams?limit=100&contains=${encodeURIComponent(search)}${page}`, 5000);
   const rows = data?.streams.toSorted((a, b) => a.path.localeCompare(b.path)).map((stream) => [
     <Link page={stream.content_type === DATABASE_TYPE ? "databases" : "streams"} to={stream.path} />,
-    stream.content_type === DATABASE_TYPE ? "database" : stream.content_type,
+    stream.content_type === DATABASE_TYPE ? "database, or a directory's files" : stream.content_type,
     bytes(stream.bytes),
     stream.closed ? "closed" : "open",
   ]);

@@ -62,8 +62,9 @@ function Notice({ problems }: { problems: Problem[] }): VNode {
 export function Banner({ admin, showsDeadLetters }: { admin: boolean; showsDeadLetters: boolean }): VNode | null {
   const { data, error } = useApi<{ details?: Problem[] }>(admin ? "/v1/admin/problems" : "/readyz", 2000);
   if (error) return <Notice problems={[{ severity: "outage", message: error.status === 0 ? error.message : `This node does not serve requests: ${error.message}` }]} />;
-  // Other notices describe the setup. These are about failed jobs. Dead letters can stay for days, so not every page shows them.
-  const notices = showsDeadLetters ? ["messages_expired", "dead_letters"] : ["messages_expired"];
+  // Other notices describe the setup. These are about failed jobs. Dead letters can stay for days, so not every page shows them, and none during an outage.
+  const isOutage = data?.details?.some((problem) => problem.severity === "outage");
+  const notices = showsDeadLetters && !isOutage ? ["messages_expired", "dead_letters"] : ["messages_expired"];
   const problems = data?.details?.filter((problem) => problem.severity !== "notice" || notices.includes(problem.code ?? "")) ?? [];
   return problems.length ? <Notice problems={problems} /> : null;
 }

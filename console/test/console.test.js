@@ -135,7 +135,7 @@ test("a killed sidecar shows in the list, the overview and the banner, until it 
   const slowly = { timeout: 90_000 };
   try {
     await click("Databases", "link");
-    await page.getByRole("row", { name: /apps\/wiki protected on / }).waitFor(slowly);
+    await page.getByRole("row", { name: /apps\/wiki capturing on / }).waitFor(slowly);
   } finally {
     sidecar.kill("SIGKILL");
   }

@@ -29,10 +29,11 @@ export const click = (name, role = "button") => page.getByRole(role, { name, exa
 export const fill = (label, value) => page.getByLabel(label, { exact: true }).fill(value);
 const screenshot = (name) => env.SCREENSHOTS && page.screenshot({ path: `${env.SCREENSHOTS}/${name}.png`, fullPage: true });
 
-/** Checks that the page shows no user's markup, labels its fields and fits a phone, and takes a picture of it at both widths. */
+/** Checks that the page shows no user's markup and no raw backticks, labels its fields and fits a phone, and takes a picture of it at both widths. */
 export async function shot(name) {
   assert.equal(await page.locator("img").count(), 0);
   assert.equal(await page.locator(":is(input, select, textarea):not(label *, [aria-label])").count(), 0);
+  assert.doesNotMatch(await page.locator("main").innerText(), /`highwater/);
   await screenshot(name);
   await page.setViewportSize({ width: 390, height: 800 });
   await page.waitForFunction("[document.documentElement, ...document.querySelectorAll('.scroll')].every((box) => box.scrollWidth <= box.clientWidth)");

@@ -8,13 +8,12 @@ export const describeCommit = (at?: Commit | null): string => (!at ? "none" : at
 export const restorable = ({ oldest }: Database): string => (!oldest ? "–" : oldest.time_ms ? `since ${time(oldest.time_ms)}` : `since commit ${oldest.commit}`);
 export const describeRetention = (ms?: number | null): string => (ms == null ? "for ever" : `for ${duration(ms)}`);
 
-/** A member is not called protected, because that also depends on its directory. */
-export function Protection({ database, isMember }: { database: Database; isMember: boolean }): VNode | null {
+export function Protection({ database }: { database: Database }): VNode | null {
   const capture = captureOf(database);
   if (capture.state === "none") return null;
   if (capture.state === "failing") return <Badge tone="bad">not protected: {capture.reason}</Badge>;
   if (capture.state === "stopped") return <Badge tone="warn">stopped on {capture.host}</Badge>;
-  return <Badge tone="good">{isMember ? "capturing" : "protected"} on {capture.host}</Badge>;
+  return <Badge tone="good">capturing on {capture.host}</Badge>;
 }
 
 export function leaveDeleted(warnings: string[]): void {

@@ -2,6 +2,7 @@ import type { VNode } from "preact";
 import { useEffect, useRef, useState } from "preact/hooks";
 import { api, useApi, useLoaded } from "../api";
 import type { Group } from "../durability";
+import { Prose } from "../prose";
 import { deleteDatabase } from "../stored/deletion";
 import { type Database, list, ownerOf } from "../stored/listing";
 import { Badge, Card, Facts, Form, Link, bytes, count, duration, listed, time } from "../ui";
@@ -111,7 +112,7 @@ export function DatabasePage({ name, admin }: { name: string; admin: boolean }):
   return (
     <>
       <Card title={`Database ${name}`} of={found}>
-        {database.error && <p role="alert" class="bad">{database.error}</p>}
+        {database.error && <p role="alert" class="bad"><Prose text={database.error} /></p>}
         <Facts of={{
           Account: admin && database.owner ? <Link page="accounts" to={database.owner} /> : (database.owner ?? "none"),
           ...(database.error ? { Branches: listed(database.branches) } : contents),

@@ -1,6 +1,7 @@
 import type { ComponentChildren, VNode } from "preact";
 import { useEffect, useMemo, useState } from "preact/hooks";
 import { type Loaded, useLoaded } from "../api";
+import { Prose } from "../prose";
 import { type Directory, loadDirectory } from "../stored/directory";
 import { FilesReader } from "../stored/files";
 import { type Database, type Listing, isSeparate, list, ownerOf } from "../stored/listing";
@@ -38,12 +39,12 @@ function databaseCells(database: Database, directory?: string): Cells {
   return {
     Path: (
       <>
-        <Link page="databases" to={database.path} /> {database.source && <Badge tone="warn">branch</Badge>} <Protection database={database} isMember={Boolean(directory)} />
+        <Link page="databases" to={database.path} /> {database.source && <Badge tone="warn">branch</Badge>} <Protection database={database} />
         {directory && <div class="muted">in the directory <Link page="databases" to={directory} /></div>}
       </>
     ),
     Account: database.owner ?? "–",
-    "Last change": database.error ? <span class="bad">{database.error}</span> : describeCommit(database.last),
+    "Last change": database.error ? <span class="bad"><Prose text={database.error} /></span> : describeCommit(database.last),
     Size: bytes(database.database_bytes),
     Snapshot: describeCommit(database.snapshot),
     "Can be restored": restorable(database),
@@ -60,7 +61,7 @@ function describeContents({ members, files, isComplete }: Directory): string {
 
 function directoryCells(path: string, { data: directory, error }: Loaded<Directory> = {}): Cells {
   const name = <><Link page="databases" to={path} /> <span class="badge muted">directory</span></>;
-  if (!directory) return { Path: <>{name} {error && <span class="bad">{error.message}</span>}</> };
+  if (!directory) return { Path: <>{name} {error && <span class="bad"><Prose text={error.message} /></span>}</> };
   const { members, files, catalog, isComplete } = directory;
   const { tone, label } = verdictOf(directory);
   const contents = files.state === "read" ? files : undefined;
@@ -116,7 +117,7 @@ function List({ prefix }: { prefix: string }): VNode {
   const [shown, pager] = useSlice(itemsOf(data, prefix));
   return (
     <>
-      {error && <p role="alert" class="bad">{error.message}</p>}
+      {error && <p role="alert" class="bad"><Prose text={error.message} /></p>}
       {data ? <Rows key={shown.at(0)?.path} listing={data} items={shown} columns={COLUMNS} /> : !error && <p class="muted">Loading…</p>}
       {pager}
       {data && !data.isComplete && <p class="row muted">The server may have more. <button onClick={() => setRounds(rounds * 2)}>Read further</button></p>}

@@ -48,8 +48,8 @@ function Summary({ directory, admin }: { directory: Directory; admin: boolean })
 function Members({ members }: { members: Member[] }): VNode {
   const [shown, pager] = useSlice(members);
   const rows = shown.map((member) => [
-    <><Link page="databases" to={member.path}>{member.name}</Link> {member.isRetired ? <span class="badge muted">file deleted or renamed</span> : <Protection database={member} isMember />}</>,
-    member.error ? <span class="bad">{member.error}</span> : describeCommit(member.last),
+    <><Link page="databases" to={member.path}>{member.name}</Link> {member.isRetired ? <span class="badge muted">file deleted or renamed</span> : <Protection database={member} />}</>,
+    member.error ? <span class="bad"><Prose text={member.error} /></span> : describeCommit(member.last),
     bytes(member.database_bytes),
     restorable(member),
   ]);

@@ -1,6 +1,7 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { useApi } from "../api";
+import { Prose } from "../prose";
 import { subjectOf } from "../stored/paths";
 import { useTail } from "../tail";
 import { Badge, Card, Facts, Link, Table, count } from "../ui";
@@ -28,7 +29,7 @@ export function StreamPage({ name }: { name: string }): VNode {
           <Badge tone={tail.error ? "bad" : tail.closed || paused ? "warn" : "good"}>{tail.error ? "disconnected" : tail.closed ? "closed" : paused ? "paused" : "live"}</Badge>
           {!tail.closed && <button onClick={() => setPaused(!paused)}>{paused ? "Resume" : "Pause"}</button>}
         </div>
-        {tail.error && <p role="alert" class="bad">{tail.error.message}</p>}
+        {tail.error && <p role="alert" class="bad"><Prose text={tail.error.message} /></p>}
         <Table head={["Offset", "Data"]} rows={rows} empty="Nothing yet." />
       </Card>
     </>

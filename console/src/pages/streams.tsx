@@ -1,6 +1,7 @@
 import type { VNode } from "preact";
 import { useState } from "preact/hooks";
 import { DATABASE_TYPE, useApi } from "../api";
+import { Prose } from "../prose";
 import { Badge, Card, Link, Search, Table, bytes, count, usePages } from "../ui";
 
 interface Stream {
@@ -31,7 +32,7 @@ function List({ search }: { search: string }): VNode {
   const empty = !data ? (error ? "" : "Loading…") : data.cursor ? "None on this page." : "No streams.";
   return (
     <>
-      {error && <p role="alert" class="bad">{error.message}</p>}
+      {error && <p role="alert" class="bad"><Prose text={error.message} /></p>}
       <Table head={["Path", "Content type", "Size", "State"]} rows={rows} empty={empty} />
       {pager(data?.cursor)}
     </>

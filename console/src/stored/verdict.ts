@@ -1,6 +1,6 @@
 // What the server's data says about the protection of a database or a directory.
 //
-// A directory is never called "protected". Only its machine knows of a path that `protect` does not cover.
+// Neither is ever called "protected". Only the writer's machine knows of unsent commits and of paths that are not covered.
 import { type Tone, listed } from "../ui";
 import type { Directory } from "./directory";
 import type { Files } from "./files";
@@ -20,7 +20,8 @@ const restoreFault = ({ error, last }: Database): string | undefined => error ??
 /** The end of a copy's ID shows that capture writes it. */
 export function captureOf(database: Database): Capture {
   const copies = database.copies ?? [];
-  const live = copies.find((copy) => copy.live && copy.role !== "replica");
+  // A capture that lags has been replaced by another writer.
+  const live = copies.find((copy) => copy.live && copy.role !== "replica" && !copy.lag_bytes);
   const writer = copies.find((copy) => copy.live && copy.writer) ?? live ?? copies.find((copy) => copy.writer);
   if (!writer || !/-(capture|protect)$/.test(writer.id)) return { state: "none" };
   // The server gives an error to a capture that has vanished without closing.

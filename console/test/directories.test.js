@@ -227,7 +227,7 @@ test("a deletion says what is lost, and leaves what `db delete` leaves", async (
   await open("web/site/part");
   assert.match(await remove("Delete directory", "web/site/part"), /A restore of the directory web\/site will lack/);
   await compare("site/part", "--recursive");
-  assert.equal(await readLine("web/site"), await readLine("cli/site"));
+  assert.equal((await readLine("web/site")).replace("/web-site", "/cli-site"), await readLine("cli/site"));
 
   await open("web/site");
   await see("2 files, ");

@@ -17,7 +17,9 @@ fn target(matches: &ArgMatches) -> Option<(&str, &str)> {
     };
     let text = |id| own.try_get_one::<String>(id).ok().flatten();
     let operand = |id| own.try_get_one::<Operand>(id).ok().flatten();
-    let operand = operand("url").or(operand("file")).filter(|it| name == "protect" || it.is_whole_url());
+    let operand = operand("url")
+        .or(operand("file"))
+        .filter(|it| name == "protect" || (name == "ls" && !it.path.exists()) || it.is_whole_url());
     Some((name, text("server").or(text("url")).or(operand.map(|it| &it.url))?))
 }
 
@@ -28,7 +30,7 @@ pub(crate) fn before_waiting(matches: &ArgMatches) {
         "status" | "list" => {
             "Without a server, use `highwater status PATH`, `highwater db status URL` or `highwater ls URL`"
         }
-        "protect" | "restore" => "A bucket's URL begins with s3://, gs://, az:// or file:///",
+        "protect" | "restore" | "ls" => "A bucket's URL begins with s3://, gs://, az:// or file:///",
         _ => return,
     };
     let address = DEFAULT_SERVER.trim_start_matches("http://").parse().expect("the default has an IP address");
@@ -41,7 +43,7 @@ pub(crate) fn before_waiting(matches: &ArgMatches) {
 pub(crate) fn after_failure(matches: &ArgMatches) {
     let Some((name, url)) = target(matches).filter(|(_, url)| is_server(url)) else { return };
     let origin = Vec::from_iter(url.split('/').take(3)).join("/");
-    let is_expected = matches!(name, "status" | "list") && url.trim_end_matches('/') == origin;
+    let is_expected = matches!(name, "status" | "list" | "ls") && url.trim_end_matches('/') == origin;
     if !is_expected {
         eprintln!(
             "highwater: an HTTP URL names a Highwater server. For a bucket, give s3://BUCKET/PATH, and set its \

@@ -116,7 +116,7 @@ impl Inventory {
         // `None` outside any protected directory.
         let is_left_out = |path: &Path| {
             let (root, record) = path.ancestors().find_map(|root| roots.get_key_value(root))?;
-            Some(record.excluded.matches(path.strip_prefix(root).ok()?))
+            Some(record.excluded.matches(root, path.strip_prefix(root).ok()?))
         };
         let mut inventory = Self { replicated: &found.captured | &found.bound, ..Self::default() };
         inventory.condition = roots.values().find_map(|record| record.condition.clone());
@@ -207,7 +207,10 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-readings.json"));
         let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
         let paths = ["new.db", "app.db", "app.db-wal", "app.db-capture/state.json"];
-        assert_eq!(paths.map(|path| record.excluded.matches(path.as_ref())), [true, false, false, false]);
+        assert_eq!(
+            paths.map(|path| record.excluded.matches("/data".as_ref(), path.as_ref())),
+            [true, false, false, false]
+        );
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -70,7 +70,7 @@ pub(crate) struct Directory {
 impl Directory {
     /// Whether a database at this real path is captured.
     pub fn covers(&self, file: &Path) -> bool {
-        file.strip_prefix(&self.root).is_ok_and(|relative| !self.excluded.matches(relative))
+        file.strip_prefix(&self.root).is_ok_and(|relative| !self.excluded.matches(&self.root, relative))
     }
 
     /// Whether a symbolic link leads from `file` to a path that is captured under its own name.

@@ -6,7 +6,7 @@ use crate::files::Running;
 use crate::member::{Database, Directory};
 use crate::tree::names;
 use crate::words::show_duration;
-use highwater_sqlite::capture::{Event, Retention, Started};
+use highwater_sqlite::capture::{Event, FileGuard as _, Retention, Started};
 use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
@@ -41,7 +41,9 @@ pub(crate) fn announce_capture(
     let mut subjects = Vec::new();
     if let Some(Directory { root, excluded, .. }) = directory {
         let files = if captures.files.is_some() { " and files" } else { "" };
-        let readings = Vec::from_iter(excluded.readings.keys().map(|reading| format!("/{reading}")));
+        // A reading that spares a stored path has had its warning.
+        let readings = excluded.readings.iter().filter(|(_, kept)| kept.is_empty());
+        let readings = Vec::from_iter(readings.map(|(reading, _)| format!("/{reading}")));
         let except =
             if readings.is_empty() { String::new() } else { format!(" (--exclude covers {})", names(&readings)) };
         subjects.push(format!("the databases{files} in {}{except}", root.display()));
@@ -56,7 +58,7 @@ pub(crate) fn announce_capture(
 pub(crate) fn follow_first_upload(config: &Config, captures: &Arc<Captures>) {
     let mut uploads = captures.list();
     uploads.retain(|it| it.capture.started() == Started::Uploading || it.capture.logged_commit() > 0 && is_unsent(it));
-    let has_files = captures.files.as_ref().is_some_and(|files| files.is_first_upload);
+    let has_files = captures.files.as_ref().is_some_and(Running::is_first_upload);
     if uploads.is_empty() && !has_files {
         return;
     }
@@ -78,7 +80,10 @@ fn show_first_upload(captures: &Captures, mut uploads: Vec<Arc<Database>>, repor
         uploads.retain(|it| is_unsent(it) && members.iter().any(|member| Arc::ptr_eq(member, it)));
         let left: u64 = uploads.iter().map(|it| it.capture.health().pending_bytes).sum();
         total = left.max(total);
-        report(Event::Progress("uploading", total - left, total));
+        // Commits wait for the first cut, which shows its own progress.
+        if captures.files.as_ref().is_none_or(Running::has_cut) {
+            report(Event::Progress("uploading", total - left, total));
+        }
         if uploads.is_empty() && captures.files.as_ref().is_none_or(Running::has_stored_all) {
             return note!("the first upload has finished");
         }
@@ -114,7 +119,7 @@ pub(crate) fn explain_slow_stop(config: &Config, captures: &Arc<Captures>) -> Se
 fn describe_history(config: &Config, captures: &Captures) -> String {
     let windows = Vec::from_iter(captures.list().iter().filter_map(|database| database.capture.retention()));
     let shortest = windows.iter().copied().min_by_key(|window| window.0.unwrap_or(u64::MAX));
-    let of_files = captures.files.as_ref().and_then(|files| files.found_retention);
+    let of_files = captures.files.as_ref().and_then(|files| files.barrier().retention());
     let shortest = shortest.or(config.retention).or(of_files).unwrap_or(Retention(Some(RETENTION_MS_DEFAULT)));
     let at_least = if windows.iter().all(|window| *window == shortest) { "" } else { "at least " };
     shortest.0.map_or("all history".to_owned(), |ms| format!("{at_least}{} of history", show_duration(ms)))

@@ -5,7 +5,9 @@ use super::files;
 use super::renamed::without_old_names;
 use super::subject::{Member, Prefer, Subject, resolve};
 use super::times::Window;
-use super::{absolute, captured, connect_options, directory, each, history, remote, status, verify};
+use super::{
+    absolute, captured, connect_options, directory, each, history, remote, selection, status, verify, versions,
+};
 use crate::addresses::Operand;
 use crate::exit::{self, Status};
 use anyhow::Result;
@@ -14,7 +16,7 @@ use highwater_client::Nodes;
 use highwater_client::code::Code;
 use highwater_protect::counted;
 use highwater_protect::names::stream_url;
-use highwater_sqlite::capture::Retention;
+use std::ffi::OsString;
 use std::path::Path;
 
 fn file_of(member: &Member) -> &Path {
@@ -50,12 +52,17 @@ pub(super) fn history(
     let subject = resolve(operand, Prefer::Url, nodes)?;
     let database =
         |member: &Member, page: &mut Page| history::list(&member.url, limit, until, connect_options(nodes), page);
-    each::run_with_files(
+    let result = each::run_with_files(
         &subject,
         json,
         &database,
         Some(&|page| files::history(&subject.url, limit, until, nodes, page)),
-    )
+    );
+    let is_missing = !subject.is_directory && result.as_ref().is_err_and(|error| exit::is(error, Status::NotFound));
+    if is_missing && let Some((directory, path)) = selection::split(&subject.url, nodes) {
+        return versions::run(&OsString::from(directory).into(), &path, limit, until, nodes, json);
+    }
+    result
 }
 
 pub(super) fn retention(
@@ -78,14 +85,7 @@ pub(super) fn retention(
     }
     each::run(&subject, json, &|member, page| {
         history::retention(&captured::bound(file_of(member)), window, connect_options(nodes), page)
-    })?;
-    if subject.has_files
-        && let Some(Window(window)) = window
-        && let Err(error) = set_for_files(Retention(window))
-    {
-        eprintln!("highwater: warning: the other files do not have the window yet: {error:#}");
-    }
-    Ok(())
+    })
 }
 
 pub(super) fn snapshot(operand: &Operand, yes: bool, nodes: Option<&Nodes>, json: bool) -> Result<()> {

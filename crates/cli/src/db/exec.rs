@@ -11,6 +11,7 @@ use crate::output::Progress;
 use anyhow::{Context as _, Result, bail};
 use highwater_client::code::{Class, Code, Coded as _};
 use highwater_client::{Nodes, Options};
+use highwater_protect::counted;
 use highwater_protect::supervisor::{STOP_GRACE, Supervisor};
 use highwater_sqlite::bind::Bound;
 use highwater_sqlite::capture::Options as CaptureOptions;
@@ -252,7 +253,11 @@ fn finish(arguments: &Arguments, file: &Path, client: ConnectOptions) -> Result<
         push::warn_of_outbox(error);
     }
     let Pushed { commits, lsn, .. } = sent.pushed;
-    eprintln!("highwater: sent {commits} pending commit(s){}; the stream holds commit {lsn}", sent.and_outbox());
+    eprintln!(
+        "highwater: sent {}{}; the stream holds commit {lsn}",
+        counted(commits, "pending commit"),
+        sent.and_outbox()
+    );
     Ok(())
 }
 

@@ -52,13 +52,21 @@ struct Row {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<()> {
     let (operand, nodes) = (&arguments.url, arguments.nodes.as_ref());
-    let url = if operand.path.exists() { resolve(operand, Prefer::Url, nodes)?.url } else { operand.url.clone() };
+    let url = if operand.path.exists() { url_of_path(operand, nodes)? } else { operand.url.clone() };
     let url = url.trim_end_matches('/');
     if url.is_empty() {
-        return Err(exit::with(Status::Wrong, format!("the databases in {} share no URL", operand.path.display())));
+        return Err(exit::with(
+            Status::Wrong,
+            format!("{} has no URL of its own; give that of its directory", operand.path.display()),
+        ));
     }
     holder::of(url, nodes).contact()?;
     list_any(url, arguments).map_err(|error| oldest::explain(error, url, arguments.at, nodes))
+}
+
+fn url_of_path(operand: &Operand, nodes: Option<&Nodes>) -> Result<String> {
+    let as_bucket = format!("If it is a bucket, give file://{}", operand.path.canonicalize()?.display());
+    Ok(resolve(operand, Prefer::Path, nodes).map_err(|error| exit::with_advice(&error, &as_bucket))?.url)
 }
 
 fn list_any(url: &str, arguments: &Arguments) -> Result<()> {

@@ -6,12 +6,15 @@ use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
 
+/// The members of a first start begin one after the other, and a restore in between would give only some.
+const FIRST_START_MS: u64 = 60_000;
+
 pub(super) fn explain(error: anyhow::Error, url: &str, at: Option<Millis>, nodes: Option<&Nodes>) -> anyhow::Error {
     if at.is_none() || exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
         return error;
     }
     match times::show(find(url, nodes).unwrap_or_default().filter(|oldest| Some(*oldest) > at)) {
-        Some(oldest) => exit::with_advice(&error, &format!("The oldest time that can be restored is {oldest}")),
+        Some(oldest) => exit::with_advice(&error, &format!("The oldest time that can be restored in full is {oldest}")),
         None => error,
     }
 }
@@ -26,7 +29,7 @@ fn find(url: &str, nodes: Option<&Nodes>) -> Result<Option<Millis>> {
     } else {
         return selection::split(url, nodes).map_or(Ok(None), |(directory, _)| find(directory, nodes));
     }
-    // A directory begins with its first member, until retention has removed the beginning of any.
+    // A directory begins with its first start, until retention has removed the beginning of any.
     let (mut began, mut retained) = (Vec::new(), Vec::new());
     for oldest in below.databases.iter().filter_map(|(_, database)| database.contents.as_ref()?.oldest.as_ref()) {
         let times = if oldest.commit > 1 { &mut retained } else { &mut began };
@@ -37,5 +40,7 @@ fn find(url: &str, nodes: Option<&Nodes>) -> Result<Option<Millis>> {
         began.extend(stored.history(0, 0)?.0);
         retained.extend(stored.retained_from_ms()?);
     }
-    Ok(retained.into_iter().max().or(began.into_iter().min()).map(Millis))
+    let first_ms = began.iter().copied().min().unwrap_or(0);
+    let first_start_ms = began.into_iter().filter(|time_ms| time_ms - first_ms <= FIRST_START_MS).max();
+    Ok(retained.into_iter().max().or(first_start_ms).map(Millis))
 }

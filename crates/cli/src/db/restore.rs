@@ -19,6 +19,7 @@ use highwater_sqlite::capture::{DirectoryStream, key_flag, quoted};
 use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::{self, RestoreMode};
+use percent_encoding::percent_decode_str;
 use serde_json::json;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -71,6 +72,13 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
             Err(error) if exit::is(&error, Status::Later) => return Err(error),
             // One database may be restored to a name that ends with a slash, also with a key for it alone.
             Err(error) => list::warn_of_failure(url, &error),
+            Ok(below) if below.is_database && file.is_dir() => {
+                let name = percent_decode_str(url.trim_end_matches('/').rsplit('/').next().unwrap_or_default())
+                    .decode_utf8_lossy();
+                let name = Path::new(&*name).file_name().unwrap_or_default();
+                let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
+                return database(url, &absolute(&file.join(name))?, mode, connect_options(nodes), json);
+            }
             Ok(below) if below.is_database => {}
             Ok(below) => match selection::split(url, nodes) {
                 Some((above, path)) => return restore_inside(arguments, above, path, nodes),
@@ -99,10 +107,23 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
             format!("{url} is a directory. To restore it all, end the target with a slash, and give no --commit");
         return Err(exit::coded(Code::NotFound, text));
     }
+    if below.is_directory() {
+        return restore_listed(arguments, below, nodes);
+    }
     match selection::split(url, nodes) {
-        Some((above, path)) if commit.is_none() && !below.has_files() => restore_inside(arguments, above, path, nodes),
-        _ if below.is_directory() => restore_listed(arguments, below, nodes),
-        _ => Err(error),
+        Some((above, path)) if commit.is_none() => restore_inside(arguments, above, path, nodes),
+        _ => Err(explain_key(error, url)),
+    }
+}
+
+/// The files of an encrypted directory cannot be seen without its key.
+fn explain_key(error: anyhow::Error, url: &str) -> anyhow::Error {
+    let parents = std::iter::successors(Some(url), |url| url.rsplit_once('/').map(|(parent, _)| parent));
+    let within_bucket = parents.skip(1).take_while(|parent| parent.trim_end_matches('/').matches('/').count() > 2);
+    let mut refusals = within_bucket.filter_map(|parent| holder::of(parent, None).contact().err());
+    match refusals.find(|refusal| exit::is(refusal, Status::Wrong)) {
+        Some(refusal) => exit::with_advice(&error, &format!("It may be a file of {refusal}")),
+        None => error,
     }
 }
 
@@ -111,14 +132,11 @@ fn restore_listed(arguments: &Arguments, below: holder::Below, nodes: Option<&No
     let has_own_start = below.other_streams.iter().flatten().any(|it| format!("/{it}") == DirectoryStream::SUFFIX);
     if !below.has_files()
         && !has_own_start
+        && arguments.only.is_none()
         && let Some((above, path)) = selection::split(url, nodes)
+        && !DirectoryStream::exists(url, &files::options(nodes)).map_err(exit::of)?
     {
-        eprintln!(
-            "highwater: warning: this restores only databases. For the files beside them too, run `highwater restore {} copy/ --only {}{}`",
-            quoted(above),
-            quoted(path.display()),
-            key_flag(url)
-        );
+        return restore_inside(arguments, above, path, nodes);
     }
     let only = Only::read(url, &arguments.only.clone().unwrap_or_default(), nodes)?;
     let selection = Selection::read(url, below, &only, arguments.at, nodes)?;
@@ -299,6 +317,10 @@ fn directory(
     }
     if json {
         output::json(&page)?;
+    } else if let Selector::Renamed { from, to } = &only
+        && report.as_ref().is_some_and(|it| it.paths > 0 && it.problems.is_empty())
+    {
+        println!("{} holds {} of {url}", root.join(to).display(), from.display());
     } else if let Some(report) = &report {
         println!(
             "{} holds {}",
@@ -328,7 +350,9 @@ fn directory(
         (failed, all) if failed == all && report.paths <= report.problems.len() => {
             Err(exit::with(Status::Failed, "no database was restored"))
         }
-        (failed, all) => Err(exit::with(Status::Partly, format!("{failed} of {all} databases were not restored"))),
+        (failed, all) => {
+            Err(exit::with(Status::Partly, format!("{failed} of {} could not be restored", counted(all, "database"))))
+        }
     }
 }
 

@@ -34,22 +34,26 @@ impl Only {
             recorded = record::read(url, &files::options(nodes)).map_err(failure)?.directory;
         }
         let is_own = |path: &&Path| highwater_protect::files::Status::of(path).is_some_and(|status| status.url == url);
-        let local = typed.ancestors().find(is_own).and_then(Path::file_name).map(Path::new);
-        let names = Vec::from_iter(recorded.iter().map(Path::new).chain(local));
-        Ok(Self { typed: typed.to_owned(), readings: Selector::readings(typed, &names) })
+        let local = typed.ancestors().find(is_own);
+        let own_paths = Vec::from_iter(recorded.iter().map(Path::new).chain(local));
+        Ok(Self { typed: typed.to_owned(), readings: Selector::readings(typed, &own_paths) })
     }
 
     pub fn is_everything(&self) -> bool {
         self.readings[0] == Selector::Path(PathBuf::new())
     }
 
-    /// The readings that remain if these paths are stored.
-    pub fn among(&self, stored: &[&Path]) -> Vec<Selector> {
-        // A folder inside may have the directory's own name. Its deleted file must not pass for the root's.
-        let first = self.typed.iter().find(|name| *name != "/" && *name != ".");
-        let is_inside = first.is_some_and(|first| stored.iter().any(|path| path.starts_with(first)));
-        let is_literal = |it: &Selector| *it == self.readings[0] || Selector::readings(&self.typed, &[]).contains(it);
-        self.readings.iter().filter(|it| !is_inside || is_literal(it)).cloned().collect()
+    /// The readings that remain if these paths are stored. A folder inside the directory may have the directory's own
+    /// name, and its deleted file must not pass for the root's.
+    pub fn among(&self, paths: &[&Path], files: Option<&Stored>) -> Result<Vec<Selector>> {
+        let literal = Selector::readings(&self.typed, &[]);
+        if self.readings.iter().all(|reading| literal.contains(reading)) {
+            return Ok(self.readings.clone());
+        }
+        let inner = Selector::Path(self.typed.iter().filter(|name| *name != "/" && *name != ".").take(1).collect());
+        let versions = files.map(|files| files.versions(&inner, 1, u64::MAX)).transpose().map_err(failure)?;
+        let was_stored = paths.iter().any(|path| inner.matches(path)) || !versions.unwrap_or_default().is_empty();
+        Ok(if was_stored { literal } else { self.readings.clone() })
     }
 
     pub fn not_found(&self, url: &str, at: Option<Millis>) -> anyhow::Error {
@@ -85,7 +89,11 @@ impl Selection {
         }
         let databases = below.databases.iter().map(|(name, _)| name).chain(&selection.lost).map(Path::new);
         let paths = Vec::from_iter(databases.chain(selection.files.iter().flat_map(Stored::paths)));
-        if let Some(reading) = only.among(&paths).into_iter().find(|it| paths.iter().any(|path| it.matches(path))) {
+        if let Some(reading) = only
+            .among(&paths, selection.files.as_ref())?
+            .into_iter()
+            .find(|it| paths.iter().any(|path| it.matches(path)))
+        {
             selection.only = reading;
         }
         selection.lost.retain(|member| member == FILES || selection.only.matches(member));

@@ -32,7 +32,7 @@ pub(super) fn run(
     let stored = if subject.has_files { Some(files::salvage(url, nodes)?) } else { None };
     let databases = subject.members.iter().map(|member| Path::new(&member.name));
     let paths = Vec::from_iter(databases.chain(stored.iter().flat_map(Stored::paths)));
-    for only in Only::read(url, typed, nodes)?.among(&paths) {
+    for only in Only::read(url, typed, nodes)?.among(&paths, stored.as_ref())? {
         let until_ms = until.map_or(u64::MAX, |time| time.0);
         // One version is enough to show that this is the path.
         let versions = stored.as_ref().map(|stored| stored.versions(&only, limit.max(1), until_ms));

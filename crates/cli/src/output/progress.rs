@@ -85,9 +85,9 @@ fn describe_pace(first: Sample, now: Sample, total: u64) -> String {
     let rate = |bytes: u64| HumanBytes((bytes as f64 / time.as_secs_f64()) as u64);
     let rate = match now.sent.zip(first.sent).map(|(now, first)| now - first) {
         None => format!("{}/s", rate(done)),
-        // Only uploads to a bucket are counted.
+        // Only the uploads that a bucket has confirmed are counted.
         Some(0) => format!("{}/s before compression", rate(done)),
-        Some(sent) => format!("{}/s on the link", rate(sent)),
+        Some(sent) => format!("at least {}/s on the link", rate(sent)),
     };
     let left_s = time.as_secs_f64() * total.saturating_sub(now.done) as f64 / done as f64;
     format!(", {rate}, about {} left", HumanDuration(Duration::from_secs((left_s.ceil() as u32).into())))
@@ -103,6 +103,9 @@ mod tests {
         let after =
             |seconds| Sample { at: first.at + Duration::from_secs(seconds), done: 400 << 20, sent: Some(40 << 20) };
         assert_eq!(describe_pace(first, after(1), 600 << 20), "");
-        assert_eq!(describe_pace(first, after(10), 600 << 20), ", 4.00 MiB/s on the link, about 20 seconds left");
+        assert_eq!(
+            describe_pace(first, after(10), 600 << 20),
+            ", at least 4.00 MiB/s on the link, about 20 seconds left"
+        );
     }
 }

@@ -250,6 +250,8 @@ fn binding_a_populated_file_prints_the_next_step() {
         output_text.contains("its 2 pages will be sent") && output_text.contains("highwater db push"),
         "{output_text}"
     );
-    wait_for("the pages to be sent", || highwater(["db", "push", text(file)]).ok().contains("1 commits").then_some(()));
+    wait_for("the pages to be sent", || {
+        highwater(["db", "push", text(file)]).ok().contains("1 commit (").then_some(())
+    });
     highwater(["db", "verify", text(file), url]).ok();
 }

@@ -13,7 +13,7 @@ use super::system::now_ms;
 use crate::error::{Error, Result};
 use crate::platform::{Watch, Watcher};
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::FileGuard;
+use highwater_sqlite::capture::{FileGuard, Retention};
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
@@ -38,6 +38,8 @@ pub(crate) struct Barrier {
     pub writer: OnceLock<Arc<Writer>>,
     pub activity: Arc<Activity>,
     pub deleted_databases: Mutex<BTreeSet<Name>>,
+    /// The catalog's window. `None` while it is new, or was not read.
+    pub retention: Mutex<Option<Retention>>,
     /// The gate's rounds that are waiting.
     rounds: AtomicUsize,
     /// The last cut is stored, so the databases may send all that they have.
@@ -65,6 +67,7 @@ impl Barrier {
             writer: OnceLock::new(),
             activity: Arc::default(),
             deleted_databases: Mutex::default(),
+            retention: Mutex::default(),
             rounds: AtomicUsize::new(0),
             is_lifted: AtomicBool::new(false),
         })
@@ -185,6 +188,10 @@ impl FileGuard for Barrier {
     fn has_ended(&self) -> bool {
         // Without that thread, the start has failed.
         self.cutter.get().is_none() || self.activity.is_abandoned.load(SeqCst)
+    }
+
+    fn retention(&self) -> Option<Retention> {
+        *self.retention.locked()
     }
 
     fn was_deleted(&self, file: &Path) -> bool {

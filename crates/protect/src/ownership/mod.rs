@@ -102,7 +102,8 @@ pub(crate) struct Ownership {
     deployment: Option<String>,
     options: Options,
     pub contact: Contact,
-    pub directory_name: OnceLock<String>,
+    /// The path of a protected directory, for its record.
+    pub directory: OnceLock<String>,
     /// During a start with `--gate-max-wait`: the first request has timed out, and no later one has had a response.
     pub has_hung: AtomicBool,
     pub ahead: ReadAhead,
@@ -123,7 +124,7 @@ impl Ownership {
             has_hung: false.into(),
             ahead: ReadAhead::default(),
             starts: OnceLock::new(),
-            directory_name: OnceLock::new(),
+            directory: OnceLock::new(),
             state: Mutex::default(),
         }
     }
@@ -265,7 +266,7 @@ impl Ownership {
         };
         let mut record = before.clone();
         record.host = Some(host_name());
-        record.directory = self.directory_name.get().cloned();
+        record.directory = self.directory.get().cloned();
         record.transfers.clone_from(&state.transfers);
         record.moving_from = None;
         if let Some(rollback) = &mut record.rollback {

@@ -67,9 +67,11 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
         let is_new = directory::is_new(&config.path);
         let root = directory::create(&config.path)?;
         let ownership = checked.ownerships[0].clone();
-        if let Some(name) = config.path.file_name().or(root.file_name()) {
-            ownership.directory_name.get_or_init(|| name.to_string_lossy().into_owned());
-        }
+        // The path as it was typed, unless that has `..`.
+        let typed = std::path::absolute(&config.path).ok().filter(|path| path.iter().all(|name| name != ".."));
+        ownership
+            .directory
+            .get_or_init(|| typed.as_ref().unwrap_or(&root).components().as_path().display().to_string());
         let excluded = exclusions::decide(config, catalog, excluded, ownership.contact)?;
         let tree = directory::open(root, &excluded)?;
         checked.directory = Some(Directory { root: tree.root.clone(), excluded, ownership, is_new });

@@ -3,10 +3,10 @@
 use super::outage::outlast;
 use crate::config::{Catalog, Config, Contact};
 use crate::error::Result;
-use crate::files::{Remembered, Stored};
+use crate::files::{PathKind, Remembered, Selector, Stored};
 use crate::inventory::protected_roots;
 use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
-use crate::tree::exclude::{Exclusions, is_excluded, with_folders};
+use crate::tree::exclude::{Exclusions, is_excluded, kept_name, with_folders};
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, glob, names, readings};
 use highwater_sqlite::capture::{Options, quoted};
@@ -57,6 +57,7 @@ pub(super) fn decide(
 fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<String, &'a str> {
     let mut wanted = BTreeMap::new();
     for pattern in patterns {
+        warn_of_ambiguity(pattern, directory);
         for reading in readings::of(pattern, directory) {
             if readings::is_root(&reading) {
                 log!(
@@ -73,9 +74,32 @@ fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<Str
     wanted
 }
 
+/// `data/x` and `/data/x` can each mean the directory `data` itself, or a folder of that name inside it.
+fn warn_of_ambiguity(pattern: &str, directory: &Path) {
+    let relative = pattern.trim_start_matches("./").trim_start_matches('/');
+    let Some((first, _)) = relative.split_once('/') else { return };
+    let own = |pattern| {
+        readings::of(pattern, directory)
+            .into_iter()
+            .find(|it| !it.starts_with(&format!("{first}/")) && !readings::is_root(it))
+    };
+    match (directory.join(first).is_dir(), own(pattern), own(relative)) {
+        (true, Some(reading), _) => {
+            log!("warning: {} matches both {relative} and {reading} in {}", flag(pattern), directory.display());
+        }
+        (false, None, Some(reading)) => log!(
+            "warning: {} is read from inside {}, which has no folder {first}. To leave out {reading}, use `{}`",
+            flag(pattern),
+            directory.display(),
+            flag(relative)
+        ),
+        _ => {}
+    }
+}
+
 /// What is known of the stored paths.
 enum Known {
-    Listed(BTreeSet<PathBuf>),
+    Listed(BTreeMap<PathBuf, PathKind>),
     /// The URL cannot be read, and the last run here has used these.
     LastRun(Exclusions),
 }
@@ -88,11 +112,13 @@ impl Known {
             Self::LastRun(last) => return last.readings.get(reading).cloned(),
         };
         let mut kept = BTreeSet::new();
-        for path in stored.iter().filter(|path| !is_excluded(patterns, path)) {
+        for (path, kind) in stored.iter().filter(|(path, _)| !is_excluded(patterns, path)) {
             // A file such as `trade-journal` is left out together with `trade`.
             let owner = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
-            let matched = with_folders(path).chain(owner.as_deref()).filter(|it| glob::path_matches(reading, it));
-            kept.extend(matched.map(|it| it.to_string_lossy().into_owned()));
+            let is_folder = |it: &Path| it != path || *kind == PathKind::Folder;
+            let matched =
+                with_folders(path).chain(owner.as_deref()).filter(|it| readings::matches(reading, it, is_folder));
+            kept.extend(matched.map(|it| kept_name(reading, it)));
         }
         Some(kept)
     }
@@ -106,7 +132,12 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
         && let Ok(mut stored) = list(config, catalog, Duration::ZERO)
     {
         // A bucket that is not mounted looks empty, and only the start of such a database notices that.
-        stored.extend(captured.iter().filter_map(|file| file.strip_prefix(&root).ok()).map(PathBuf::from));
+        stored.extend(
+            captured
+                .iter()
+                .filter_map(|file| file.strip_prefix(&root).ok())
+                .map(|name| (name.into(), PathKind::Database)),
+        );
         return Ok(Known::Listed(stored));
     }
     // Only a directory with a captured database starts in an outage.
@@ -122,13 +153,15 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
     Ok(Known::LastRun(Remembered::exclusions(&root).or_else(of_databases).unwrap_or_default()))
 }
 
-fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTreeSet<PathBuf>> {
+fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTreeMap<PathBuf, PathKind>> {
     let url = config.url.trim_end_matches('/');
     let listing = outlast(url, timeout, || catalog.list(url))?;
     let options = Options { timeout, ..config.options.clone() };
     let files = if listing.catalogs.contains("") { Stored::salvage(url, &options)? } else { None };
     let databases = listing.databases.iter().filter(|name| !files.as_ref().is_some_and(|files| files.is_deleted(name)));
-    Ok(databases.map(PathBuf::from).chain(files.iter().flat_map(Stored::paths).map(PathBuf::from)).collect())
+    let everything = Selector::Path(PathBuf::new());
+    let others = files.iter().flat_map(|files| files.list(&everything)).map(|listed| (listed.path.into(), listed.kind));
+    Ok(databases.map(|name| (name.into(), PathKind::Database)).chain(others).collect())
 }
 
 fn flag(pattern: &str) -> String {
@@ -142,9 +175,9 @@ fn warn_of_kept(pattern: &str, reading: &str, kept: &BTreeSet<String>) {
             Vec::from_iter(kept.iter().take(KEPT_MAX).map(|path| flag(&format!("/{}", glob::escape(path))))).join(" ")
         }
     };
-    let others = if kept.len() > KEPT_MAX { ", and so do new paths like them" } else { "" };
+    let others = if kept.len() > KEPT_MAX { "So do new paths like them" } else { "Any other match is left out" };
     log!(
-        "warning: {} names paths that are stored already, which stay protected{others}: {}. To exclude them, add \
+        "warning: {} names paths that are stored already, which stay protected: {}. {others}. To exclude these too, add \
          `{flags}`, which does not delete their stored copies",
         flag(pattern),
         names(&Vec::from_iter(kept.iter().cloned()))

@@ -1,7 +1,8 @@
 //! The patterns of `--exclude`.
 
 use super::classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES};
-use super::glob::{glob_matches, path_matches};
+use super::glob::glob_matches;
+use super::readings;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,7 +14,7 @@ pub(crate) struct Exclusions {
     /// The patterns as they were given.
     #[serde(rename = "excluded")]
     pub plain: Vec<String>,
-    /// Their [further readings](super::readings), each with the stored paths that it must not match.
+    /// Their [further readings](readings), each with the stored paths that it must not match.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub readings: BTreeMap<String, BTreeSet<String>>,
 }
@@ -23,18 +24,33 @@ impl Exclusions {
         Self { plain: patterns.to_vec(), readings: BTreeMap::new() }
     }
 
-    pub fn matches(&self, relative: &Path) -> bool {
-        let is_read =
-            |path| self.readings.iter().any(|(reading, kept)| path_matches(reading, path) && !is_kept(kept, path));
+    pub fn matches(&self, root: &Path, relative: &Path) -> bool {
+        let is_folder =
+            |path: &Path| path != relative || root.join(path).symlink_metadata().is_ok_and(|it| it.is_dir());
+        let is_read = |path| {
+            self.readings
+                .iter()
+                .any(|(reading, kept)| readings::matches(reading, path, is_folder) && !is_kept(kept, path))
+        };
         is_excluded(&self.plain, relative) || with_folders(relative).any(is_read)
     }
 }
 
+/// What a reading must spare for a stored path that it matches. If that is `store/*`, it spares every entry of the
+/// folder, because old files without the new ones would be a state that never existed.
+pub(crate) fn kept_name(reading: &str, path: &Path) -> String {
+    if reading.ends_with("/*") { all_beside(path) } else { path.to_string_lossy().into_owned() }
+}
+
+fn all_beside(path: &Path) -> String {
+    format!("{}/", path.parent().unwrap_or(path).display())
+}
+
 /// A database is protected only together with the files beside it.
 fn is_kept(kept: &BTreeSet<String>, path: &Path) -> bool {
-    let path = path.to_string_lossy();
-    let suffixes = SQLITE_SUFFIXES.into_iter().chain([CAPTURE_SUFFIX, ""]);
-    suffixes.filter_map(|suffix| path.strip_suffix(suffix)).any(|name| kept.contains(name))
+    let text = path.to_string_lossy();
+    let mut names = SQLITE_SUFFIXES.into_iter().chain([CAPTURE_SUFFIX, ""]).filter_map(|it| text.strip_suffix(it));
+    names.any(|name| kept.contains(name)) || kept.contains(&all_beside(path))
 }
 
 /// The path, and the folders between it and the root.

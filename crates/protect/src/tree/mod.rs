@@ -81,7 +81,7 @@ impl<F: Files> Tree<F> {
     }
 
     pub fn is_excluded(&self, path: &Path) -> bool {
-        self.excluded.matches(self.relative(path))
+        self.excluded.matches(&self.root, self.relative(path))
     }
 
     fn is_alias(&self, file: &Path) -> bool {

@@ -1,57 +1,80 @@
 //! Reads a pattern as the shell or `.gitignore` would: with `**`, or beginning with the directory's own path.
 //!
-//! Each reading is a pattern for whole paths from the root.
+//! Each reading is a pattern for whole paths from the root. With a final slash, it matches only folders.
 
-use super::glob::ANY_FOLDERS;
+use super::glob::{ANY_FOLDERS, WILDCARDS, path_matches};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// The readings of `pattern`, besides its plain one. `directory` is the path on the command line.
 pub(crate) fn of(pattern: &str, directory: &Path) -> BTreeSet<String> {
-    let absolute = |path: &Path| std::path::absolute(path).ok();
-    let roots = Vec::from_iter(absolute(directory).into_iter().chain(real_path(directory)));
-    let leads_to_root = |prefix: &Path| {
+    let resolve = |prefix: &Path| {
         let in_home = prefix.strip_prefix("~").ok().and_then(|rest| Some(std::env::home_dir()?.join(rest)));
-        real_path(in_home.as_deref().unwrap_or(prefix)).is_some_and(|real| roots.contains(&real))
+        absolute_paths(&Path::new(".").join(in_home.as_deref().unwrap_or(prefix)))
     };
-    read(pattern, &roots, leads_to_root)
+    read(pattern, &absolute_paths(directory), resolve)
 }
 
-/// Resolves links as far as the path exists, so that a new machine reads a pattern as the last one did.
-fn real_path(path: &Path) -> Option<PathBuf> {
-    let path = std::path::absolute(path).ok()?;
-    path.ancestors().find_map(|it| Some(it.canonicalize().ok()?.join(path.strip_prefix(it).ok()?)))
+/// As it was typed, and without links.
+fn absolute_paths(path: &Path) -> Vec<PathBuf> {
+    [std::path::absolute(path), path.canonicalize()].into_iter().flatten().collect()
 }
 
-fn read(pattern: &str, roots: &[PathBuf], leads_to_root: impl Fn(&Path) -> bool) -> BTreeSet<String> {
+fn read(pattern: &str, roots: &[PathBuf], resolve: impl Fn(&Path) -> Vec<PathBuf>) -> BTreeSet<String> {
     let mut segments = Vec::from_iter(pattern.split('/').filter(|segment| !["", "."].contains(segment)));
+    let is_untidy = segments.join("/") != pattern.trim_start_matches("./").trim_matches('/');
     // Whatever is in a matching folder matches too, and `cache/**` must not match `cache` itself.
     if let Some(last @ &mut ANY_FOLDERS) = segments.last_mut() {
         *last = "*";
     }
     let anchor = Path::new(if pattern.starts_with('/') { "/" } else { "" });
-    let names_root = |count: &usize| {
-        let prefix = PathBuf::from_iter(&segments[..*count]);
-        // A `.gitignore` may be in any folder above the directory.
-        let names = prefix.strip_prefix(ANY_FOLDERS).unwrap_or(&prefix);
-        let ends_root = !names.as_os_str().is_empty() && roots.iter().any(|root| root.ends_with(names));
-        ends_root || leads_to_root(&anchor.join(&prefix))
-    };
-    let own_path = (1..=segments.len()).rfind(names_root);
-    let starts = own_path.into_iter().chain(segments.contains(&ANY_FOLDERS).then_some(0));
-    starts.map(|start| segments[start..].join("/")).collect()
+    let own_paths = (1..=segments.len()).filter(|count| names_root(anchor, &segments[..*count], roots, &resolve));
+    // Two stars that reach the directory go on inside it.
+    let starts = Vec::from_iter(own_paths.map(|count| count - usize::from(segments[count - 1] == ANY_FOLDERS)));
+    let as_typed = (segments.contains(&ANY_FOLDERS) || (is_untidy && starts.is_empty())).then_some(0);
+    let slash = if pattern.ends_with('/') { "/" } else { "" };
+    starts.into_iter().chain(as_typed).map(|start| segments[start..].join("/") + slash).collect()
+}
+
+/// Whether these first segments of a pattern are the directory's own path.
+fn names_root(anchor: &Path, prefix: &[&str], roots: &[PathBuf], resolve: impl Fn(&Path) -> Vec<PathBuf>) -> bool {
+    // `*/*.db` means the databases in subfolders, and must not cover those of the root.
+    if prefix.iter().copied().all(is_any_name) {
+        return false;
+    }
+    let (literal, wild) = prefix.split_at(prefix.iter().take_while(|segment| !segment.contains(WILDCARDS)).count());
+    let leads_there =
+        |rest: &Path| if wild.is_empty() { rest.as_os_str().is_empty() } else { path_matches(&wild.join("/"), rest) };
+    let bases = resolve(&anchor.join(literal.join("/")));
+    // A `.gitignore` may be in any folder above the directory.
+    let last_names = anchor.join(prefix.strip_prefix(&[ANY_FOLDERS]).unwrap_or(prefix).join("/"));
+    roots
+        .iter()
+        .any(|root| root.ends_with(&last_names) || bases.iter().any(|it| root.strip_prefix(it).is_ok_and(leads_there)))
+}
+
+fn is_any_name(segment: &str) -> bool {
+    segment.contains('*') && segment.trim_matches(['*', '?']).is_empty()
+}
+
+pub(crate) fn matches(reading: &str, path: &Path, is_folder: impl Fn(&Path) -> bool) -> bool {
+    match reading.strip_suffix('/') {
+        Some(folders) => path_matches(folders, path) && is_folder(path),
+        None => path_matches(reading, path),
+    }
 }
 
 /// Whether the reading matches the directory itself, or everything in it.
 pub(crate) fn is_root(reading: &str) -> bool {
-    reading.trim_start_matches("**/").chars().all(|letter| letter == '*')
+    let name = reading.trim_start_matches("**/");
+    ["", "/"].contains(&name) || is_any_name(name)
 }
 
-/// The plain pattern with the same meaning, if there is one.
+/// The plain pattern with the same meaning, if there is one. None can tell a folder from a file.
 pub(crate) fn as_plain(reading: &str) -> Option<String> {
     match reading.strip_prefix("**/") {
         Some(name) if !name.contains('/') => Some(name.to_owned()),
-        _ if reading.split('/').any(|segment| segment == ANY_FOLDERS) => None,
+        _ if reading.ends_with('/') || reading.split('/').any(|segment| segment == ANY_FOLDERS) => None,
         _ => Some(format!("/{reading}")),
     }
 }
@@ -60,30 +83,36 @@ pub(crate) fn as_plain(reading: &str) -> Option<String> {
 mod tests {
     use super::*;
 
+    /// For `/srv/app/data`, in the working directory `/srv`.
     fn readings(pattern: &str) -> Vec<String> {
-        Vec::from_iter(read(pattern, &["/srv/app/data".into()], |prefix| prefix == Path::new("../link")))
+        Vec::from_iter(read(pattern, &["/srv/app/data".into()], |prefix| vec![Path::new("/srv").join(prefix)]))
     }
 
     #[test]
     fn the_directorys_own_path_is_removed() {
         for pattern in
-            ["data/.env", "./data//.env", "/data/.env", "app/data/.env", "/srv/app/data/.env", "../link/.env"]
+            ["data/.env", "./data//.env", "app/data/.env", "/srv/app/data/.env", "*/data/.env", "/srv/*/*/.env"]
         {
             assert_eq!(readings(pattern), [".env"], "{pattern}");
         }
         assert_eq!(readings("**/.env"), ["**/.env"]);
         assert_eq!(readings("**/data/.env"), ["**/data/.env", ".env"]);
+        assert_eq!(readings("app/**/.env"), ["**/.env", "app/**/.env"]);
         assert_eq!(readings("data/cache/**"), ["cache/*"]);
-        for pattern in ["", "/", ".env", "/.env", "cache/**", "*/*.db", "app/.env", "other/data/.env", "mydata/.env"] {
+        assert_eq!(readings("data/*/"), ["*/"]);
+        assert_eq!(readings("sub/./.env"), ["sub/.env"]);
+        for pattern in ["", "/", ".env", "/.env", "/data/.env", "cache/**", "*/*/*.db", "app/.env", "other/data/.env"] {
             assert!(readings(pattern).is_empty(), "{pattern}");
         }
     }
 
     #[test]
     fn readings_that_would_leave_nothing_are_recognized() {
-        for pattern in ["data", "data/", "/srv/app/data", "data/*", "data/**", "data/**/*", "**/*", "**/data"] {
+        for pattern in
+            ["data", "data/", "/srv/app/data", "data/*", "data/?*", "data/**", "data/**/*", "**/*", "**/data"]
+        {
             assert!(readings(pattern).iter().any(|reading| is_root(reading)), "{pattern}");
         }
-        assert!(!["*.db", "*/*", "**/cache/*"].into_iter().any(is_root));
+        assert!(!["*.db", "*/*", "*/", "??", "**/cache/*"].into_iter().any(is_root));
     }
 }

@@ -74,7 +74,7 @@ impl<F: Files> Walk<'_, F> {
         let is_members_wal = |suffix: &&str| without_suffix(path, suffix).is_some_and(|file| (self.is_member)(&file));
         (self.is_member)(path)
             || WAL_SUFFIXES.iter().any(is_members_wal)
-            || self.excluded.matches(path.strip_prefix(self.root).unwrap_or(path))
+            || self.excluded.matches(self.root, path.strip_prefix(self.root).unwrap_or(path))
             || self.is_private(path)
             || path
                 .ancestors()

@@ -56,7 +56,7 @@ pub struct Arguments {
     /// Let the program overwrite the databases that match, by name or path, at any time, and do not checkpoint them after it ends; can be repeated
     #[arg(long, value_name = "GLOB")]
     leave_alone: Vec<String>,
-    /// How far back every database can be restored, such as 90m (minutes), 30d or "forever" [default: its stream's window, or 1d for a new one]
+    /// How far back every database can be restored, such as 90m (minutes), 30d or "forever" [default: its stream's window, and for a new one 1d, or the longer window of its directory's files]
     #[arg(long, value_name = "DURATION", value_parser = times::window)]
     retention: Option<Window>,
     /// Mark the URL with this name. A start with another name, or with none, is then refused

@@ -6,7 +6,7 @@ use highwater_sqlite::capture::{Event, Options};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-const UPLOADS: [&str; 3] = ["uploading", "uploading files", "sending"];
+const UPLOADS: [&str; 4] = ["uploading", "uploading files", "sending", "sending files"];
 
 /// For commands that work on a captured file without capturing it.
 pub fn options() -> Options {

@@ -290,7 +290,9 @@ fn lost_directory_is_restored_without_its_final_slash() {
     fs::remove_dir_all(site.path("data")).unwrap();
     // A database at the directory's URL would keep it from starting again.
     prepare(&site, "app.db", &[]).fails(2, &["belongs to a directory"]);
-    highwater(["db", "restore", &site.url, text(&site.path("copy"))]).fails(3, &["end the target with a slash"]);
+    highwater(["db", "restore", &site.url, text(&site.path("copy.db"))]).fails(3, &["end the target with a slash"]);
+    highwater(["db", "restore", &site.url, text(&site.path("copy"))]).ok();
+    assert_eq!(rows(&site, "copy/a.db"), "1");
     prepare(&site, "data", &[]).ok();
     assert_eq!(rows(&site, "data/a.db"), "1");
 }

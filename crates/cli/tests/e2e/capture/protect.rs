@@ -205,7 +205,6 @@ fn common_mistakes_are_named() {
         ("protect apps/site app.db python3 app.py", 2, "put `--` before the program"),
         ("protect S3://bucket/app new.db -- true", 2, "s3://, gs://"),
         ("serve --port 1", 2, "--listen HOST:PORT"),
-        ("restore apps/site x.db", 2, "highwater db restore URL FILE"),
         ("db status apps/typo", 1, "not its stream"),
         ("db retention apps/site 7d", 1, "fences a running program"),
         ("db delete app.db --yes", 3, "/v1/stream/apps/site"),

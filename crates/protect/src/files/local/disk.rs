@@ -83,7 +83,8 @@ impl Disk {
 
     /// Whether it is excluded, or belongs to Highwater or to the file system.
     pub fn ignores(&self, name: &Name) -> bool {
-        name.belongs_to(|it| self.excluded.matches(it.path())) || name.ancestors().any(|it| self.is_private(&it))
+        name.belongs_to(|it| self.excluded.matches(&self.root, it.path()))
+            || name.ancestors().any(|it| self.is_private(&it))
     }
 
     fn is_private(&self, name: &Name) -> bool {

@@ -188,6 +188,7 @@ impl Opening {
 
     fn set_replay(&mut self, replay: Replay) {
         *self.barrier.deleted_databases.locked() = replay.catalog.deleted_databases.keys().cloned().collect();
+        *self.barrier.retention.locked() = (replay.catalog.cuts > 0).then_some(Retention(replay.catalog.retention_ms));
         self.replay = Some(replay);
     }
 
@@ -288,14 +289,6 @@ impl Opening {
     pub fn has_entry(&self, file: &Path) -> bool {
         let name = Name::within(&self.barrier.disk.root, file);
         self.replay.as_ref().zip(name).is_some_and(|(replay, name)| replay.catalog.has(&name))
-    }
-
-    /// `None` if the catalog is new, or was not read.
-    pub fn retention(&self) -> Option<Retention> {
-        self.replay
-            .as_ref()
-            .filter(|replay| replay.catalog.cuts > 0)
-            .map(|replay| Retention(replay.catalog.retention_ms))
     }
 
     pub fn has_stored_files(&self) -> bool {

@@ -211,6 +211,9 @@ impl Cutting {
         let due_ms = pacing.map_or(0, |pacing| self.pacer.next_at_ms(pacing, true));
         std::thread::sleep(Duration::from_millis(due_ms).saturating_sub(self.started.elapsed()));
         let (began_ms, cuts_before) = (self.started.elapsed().as_millis() as u64, self.cutter.catalog.cuts);
+        if is_closing || self.shared.summary.locked().is_none() {
+            *self.shared.shown_cut.locked() = Arc::downgrade(&self.cutter.host.reader.lease);
+        }
         self.cutter.cut(finished.files)?;
         if let Some(pacing) = pacing
             && self.cutter.catalog.cuts > cuts_before
@@ -277,11 +280,17 @@ impl Cutting {
         Duration::from_millis(log_interval_ms(self.cutter.count_changed_logs(), window_ms, free))
     }
 
+    /// Files are kept for as long as any database, whose old rows may name them.
     fn follow_retention(&mut self) {
         let catalog = &self.cutter.catalog;
         let current = (catalog.cuts > 0).then_some(Retention(catalog.retention_ms));
-        let databases = Vec::from_iter(self.cutter.host.members.all().iter().filter_map(|it| it.capture.retention()));
-        let window = choose_retention(&databases, self.retention, current);
+        let databases = self.cutter.host.members.all();
+        // A new database has the default window for a moment, before it gets that of the files.
+        let opened = databases.iter().filter(|it| it.capture.logged_commit() > 0);
+        let windows = opened.filter_map(|it| it.capture.retention()).chain(self.retention);
+        let longest = windows.max_by_key(|window| window.0.unwrap_or(u64::MAX));
+        let window = longest.or(current).unwrap_or(Retention(Some(RETENTION_MS_DEFAULT)));
+        *self.shared.barrier.retention.locked() = Some(window);
         if current != Some(window) {
             warn_if_shortened(current.unwrap_or(window), window);
             self.cutter.add_change(Change::Retention(window.0));
@@ -385,12 +394,4 @@ impl Cutting {
         }
         Ok(())
     }
-}
-
-/// Files are kept for as long as any database, whose old rows may name them.
-fn choose_retention(databases: &[Retention], wanted: Option<Retention>, current: Option<Retention>) -> Retention {
-    const DEFAULT: Retention = Retention(Some(RETENTION_MS_DEFAULT));
-    // A new database has the default window, which must not delete the history of the files.
-    let own = if databases.iter().all(|window| *window == DEFAULT) { wanted.or(current) } else { wanted };
-    databases.iter().copied().chain(own).max_by_key(|window| window.0.unwrap_or(u64::MAX)).unwrap_or(DEFAULT)
 }

@@ -24,7 +24,7 @@ use crate::tree::files::{Files as _, OsFiles};
 use crate::words::counted;
 use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
-use highwater_sqlite::capture::{Condition, FileGuard as _, Retention};
+use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Retention};
 use shared::Shared;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::Ordering::SeqCst;
@@ -40,10 +40,6 @@ pub(crate) struct Running {
     shared: Arc<Shared>,
     /// The patterns of an explicit `--files-log`.
     logs: Vec<String>,
-    /// The catalog's window at the start. `None` if it is new, or was not read.
-    pub found_retention: Option<Retention>,
-    /// The start has found files, and nothing stored.
-    pub is_first_upload: bool,
     /// How the cuts have ended.
     result: Arc<OnceLock<Result<()>>>,
 }
@@ -70,15 +66,11 @@ impl Running {
             is_silent: false.into(),
             syncer: OnceLock::new(),
             started: Instant::now(),
+            is_first_upload: opening.origin == Origin::First && !opening.reconciled.unstored.is_empty(),
+            shown_cut: Mutex::default(),
         };
         let logs = if opening.config.has_default_logs() { Vec::new() } else { opening.config.logs.clone() };
-        Self {
-            shared: Arc::new(shared),
-            logs,
-            found_retention: opening.retention(),
-            is_first_upload: opening.origin == Origin::First && !opening.reconciled.unstored.is_empty(),
-            result: Arc::default(),
-        }
+        Self { shared: Arc::new(shared), logs, result: Arc::default() }
     }
 
     pub fn start(&self, opening: Opening, members: Arc<dyn Members>, retention: Option<Retention>) -> Result<()> {
@@ -137,6 +129,14 @@ impl Running {
         self.shared.summary.locked().as_ref().map_or((0, 0), |summary| (summary.paths, summary.pending_count))
     }
 
+    pub fn is_first_upload(&self) -> bool {
+        self.shared.is_first_upload
+    }
+
+    pub fn has_cut(&self) -> bool {
+        self.shared.summary.locked().is_some()
+    }
+
     pub fn has_stored_all(&self) -> bool {
         self.shared.summary.locked().as_ref().is_some_and(|summary| summary.condition.is_none())
     }
@@ -191,6 +191,7 @@ impl Running {
         if result.is_err() && failure.is_none() {
             self.sync_deletions();
         }
+        show_cut(&self.shared);
         self.shared.publish();
         barrier.is_lifted.store(result.is_ok(), SeqCst);
         barrier.abandon();
@@ -237,6 +238,13 @@ fn report(shared: &Shared, members: &dyn Members) {
             _ => {}
         }
         logged = trouble.map(|trouble| trouble.kind());
+        show_cut(shared);
         std::thread::sleep(STATUS_INTERVAL);
     }
+}
+
+fn show_cut(shared: &Shared) {
+    let lease = shared.shown_cut.locked().upgrade();
+    let (done, total) = lease.map(|it| (it.bytes.load(SeqCst), it.begun_bytes.load(SeqCst))).unwrap_or_default();
+    (shared.options.report)(Event::Progress("sending files", done, total));
 }

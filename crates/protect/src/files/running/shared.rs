@@ -6,6 +6,7 @@ use crate::error::Error;
 use crate::files::barrier::Barrier;
 use crate::files::local::folder::{Folder, Status, needs_repair};
 use crate::files::local::mappings::Mapping;
+use crate::files::store::writer::Lease;
 use crate::files::summary::Summary;
 use crate::member::Database;
 use crate::record::{FILES, describe_loss};
@@ -17,7 +18,7 @@ use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::Thread;
 use std::time::Instant;
 
@@ -91,6 +92,10 @@ pub(super) struct Shared {
     pub syncer: OnceLock<Thread>,
     /// When the start ended. The time of its restore or its comparison is no lag.
     pub started: Instant,
+    /// The start has found files, and nothing stored.
+    pub is_first_upload: bool,
+    /// The uploads of the first cut or the last, whose progress is shown.
+    pub shown_cut: Mutex<Weak<Lease>>,
 }
 
 impl Shared {
@@ -148,8 +153,9 @@ impl Shared {
         if self.is_damaged.load(SeqCst) || !self.lost_chunks.locked().is_empty() {
             return Some(needs_repair());
         }
+        let is_first_cut = self.is_first_upload && self.summary.locked().is_none();
         let lag_ms = self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms()));
-        if lag_ms.min(self.started.elapsed().as_millis() as u64) >= BEHIND_MS {
+        if lag_ms.min(self.started.elapsed().as_millis() as u64) >= BEHIND_MS && !is_first_cut {
             let text = format!("changed files have waited {} s or more for their upload", BEHIND_MS / 1_000);
             return Some(Condition::coded(Code::FilesBehind, text));
         }

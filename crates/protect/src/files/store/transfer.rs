@@ -29,6 +29,7 @@ pub(crate) fn upload(
     lease: &Lease,
     pieces: Vec<Piece<'_, Pin>>,
 ) -> Result<Vec<io::Result<Vec<Chunk>>>> {
+    lease.begun_bytes.fetch_add(pieces.iter().map(Piece::bytes).sum(), SeqCst);
     let pieces = pieces.into_iter().map(|piece| (piece.bytes(), piece)).collect();
     for_each(&writer.store, pieces, |piece: Piece<'_, Pin>| {
         let chunks = upload_one(writer, lease, &piece);

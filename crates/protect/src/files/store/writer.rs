@@ -31,6 +31,8 @@ pub(crate) struct Lease {
     ids: Mutex<Vec<ChunkId>>,
     /// The size of those that were put.
     pub bytes: AtomicU64,
+    /// The size of all whose upload has begun.
+    pub begun_bytes: AtomicU64,
 }
 
 /// What other threads see of a writer that waits out failures.

@@ -22,13 +22,13 @@ pub enum Selector {
 }
 
 impl Selector {
-    /// What a user may mean, most literal first. `own_names` are those of the directory itself.
+    /// What a user may mean, most literal first. `typed` may begin with the end of any of the directory's `own_paths`.
     #[must_use]
-    pub fn readings(typed: &Path, own_names: &[&Path]) -> Vec<Self> {
+    pub fn readings(typed: &Path, own_paths: &[&Path]) -> Vec<Self> {
         let names =
             Vec::from_iter(typed.components().filter(|it| !matches!(it, Component::RootDir | Component::CurDir)));
-        let own = names.iter().position(|name| own_names.contains(&name.as_ref()));
-        let starts = std::iter::once(0).chain(own.map(|at| at + 1));
+        let is_own = |count: &usize| own_paths.iter().any(|own| own.ends_with(PathBuf::from_iter(&names[..*count])));
+        let starts = std::iter::once(0).chain((1..=names.len()).rfind(is_own));
         let paths = Vec::from_iter(starts.map(|start| PathBuf::from_iter(&names[start..])));
         let patterns = paths.iter().filter_map(|path| path.to_str()).filter(|text| text.contains(WILDCARDS));
         // As with `--exclude`, a pattern without a slash matches at any depth.

@@ -2,7 +2,7 @@
 
 use super::context::Context;
 use super::options::Retention;
-use crate::local::settings;
+use crate::local::settings::{self, RETENTION_MS_DEFAULT};
 use std::io;
 
 impl Retention {
@@ -15,7 +15,11 @@ impl Retention {
     /// Gives the mirror the window of the setup.
     pub(super) fn apply(context: &Context, has_history: bool) -> io::Result<()> {
         let Some(setup) = &context.setup else { return Ok(()) };
-        let Some(wanted) = setup.retention else { return Ok(()) };
+        // The files follow their databases, so a new one with the default window would delete their history.
+        let is_default = !has_history && Self::load(context).is_none_or(|own| own.0 == Some(RETENTION_MS_DEFAULT));
+        let is_longer = |window: &Self| window.0.is_none_or(|ms| ms > RETENTION_MS_DEFAULT);
+        let of_files = if is_default { context.file_guard().and_then(|files| files.retention()) } else { None };
+        let Some(wanted) = setup.retention.or(of_files.filter(is_longer)) else { return Ok(()) };
         if has_history && let Some(report) = setup.on_retention_change {
             report(Self(settings::retention_ms(&*context.disk, &context.mirror.database)), wanted);
         }

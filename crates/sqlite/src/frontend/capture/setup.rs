@@ -103,6 +103,11 @@ pub trait FileGuard: std::fmt::Debug + Send + Sync {
     /// Whether the stream of this file holds a database that was deleted.
     fn was_deleted(&self, file: &std::path::Path) -> bool;
 
+    /// How long the files' history is kept, if that is known.
+    fn retention(&self) -> Option<super::Retention> {
+        None
+    }
+
     /// Asks whether another machine has started on the directory.
     /// # Errors
     /// There was no response.

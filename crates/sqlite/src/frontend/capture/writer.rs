@@ -49,7 +49,7 @@ pub struct WriterRecord {
     /// The damage that a command has found, until the writer takes it over.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub damage: Option<Findings>,
-    /// The directory's own name at the last start, so that commands accept the paths that begin with it.
+    /// The directory's own path at the last start, so that commands accept the paths that begin with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
 }
@@ -157,10 +157,10 @@ mod tests {
     }
 
     #[test]
-    fn record_with_the_directorys_name_is_read_and_written_unchanged() {
+    fn record_with_the_directorys_path_is_read_and_written_unchanged() {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-directory.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
-        assert_eq!(record.directory.as_deref(), Some("data"));
+        assert_eq!(record.directory.as_deref(), Some("/srv/data"));
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -134,7 +134,9 @@ fn new_volume_keeps_its_own_files_and_advice_deletes_nothing() {
     place.sql("URL data/ --files", "data/app.db", CREATE).ok();
     write(&place, "new/app.ini", "new");
     write(&place, "new/.gitkeep", "");
-    place.run("protect URL new/ -- true").fails(1, &["--exclude /app.ini", "DELETES there the 1 path"]);
+    place
+        .run("protect URL new/ -- true")
+        .fails(1, &["--exclude /app.ini", "DELETES there what is missing here (1 path)"]);
     assert_eq!(
         place.run("protect URL new/ --exclude /app.ini -- cat new/app.ini new/upload new/.gitkeep").ok(),
         "newupload"

@@ -8,6 +8,7 @@ use crate::content::stock_write;
 use crate::fixture::wait_for;
 use std::fs;
 use std::io::Write as _;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 #[test]
@@ -83,4 +84,17 @@ fn a_program_is_suspected_only_after_it_has_responded() {
     assert!(!gated.capture.log().contains("database_unused"));
     confirm(&gated);
     gated.capture.wait_for("database_unused");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_slow_first_upload_shows_its_files() {
+    let place = Place::new(Kind::S3);
+    write(&place, "data/film", noise(1, 1 << 20));
+    stock_write(&place.path("data/app.db"), CREATE);
+    place.link.holds_uploads.store(true, SeqCst);
+    let mut running = place.sidecar("--files URL data/");
+    running.wait_for("sending files: 0 B of 1.00 MiB");
+    place.link.holds_uploads.store(false, SeqCst);
+    running.wait_for("the first upload has finished");
 }

@@ -98,7 +98,9 @@ fn the_retention_of_files_is_set_without_a_database() {
     place.run("db retention URL 9d --yes").ok();
     place.sql("URL data/", "data/new.db", CREATE).ok();
     assert_eq!((days(), listed(&place, "URL")), (Some(9), "a b new.db".to_owned()));
-    place.run("db retention data 1d").ok();
+    assert!(place.run("db retention data/new.db").ok().contains("9 days"));
+    place.run("db retention URL 1d --yes").ok();
+    place.run("protect URL data/ -- true").ok();
     assert_eq!(days(), Some(1));
 }
 

@@ -88,3 +88,19 @@ fn an_unmounted_bucket_does_not_make_a_stored_database_a_new_one() {
     place.set_down(true);
     place.run("protect URL data/ --exclude 'data/*.db' -- true").fails(1, &["stay protected: app.db", "any mount"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_slash_at_either_end_keeps_its_meaning() {
+    let place = Place::new(Kind::Folder);
+    for name in ["cache/a", "cache.txt", "media/thumbs/a", "media/photo", "data/a", "a"] {
+        write(&place, &format!("data/{name}"), "tea");
+    }
+    place
+        .run("protect --files URL data/ --exclude '**/cache*/' --exclude 'data/media/*/' --exclude /data/a -- true")
+        .fails(0, &["matches both"]);
+    assert_eq!(listed(&place, "URL"), "a cache.txt data media media/photo");
+    let again = place.run("protect URL data/ --exclude 'data/media/*' -- touch data/media/new");
+    assert!(!again.fails(0, &["stay protected: media/"]).contains("covers"));
+    assert_eq!(listed(&place, "URL media/new"), "media/new");
+}

@@ -57,8 +57,15 @@ fn a_restore_accepts_each_way_to_name_a_path() {
         assert_eq!(tree(&place.path("all")), tree(&place.path("data")));
         place.run(&format!("restore URL data/ --at {time}")).fails(6, &["highwater db rollback"]);
         fs::remove_dir_all(place.path("data")).unwrap();
-        for (n, only) in
-            ["data/media/a.txt", "/media/a.txt", "/srv/data/media", "*.txt", "data/**/a.*"].iter().enumerate()
+        for (n, only) in [
+            "data/media/a.txt",
+            "/media/a.txt",
+            &place.path("data/media").display().to_string(),
+            "*.txt",
+            "data/**/a.*",
+        ]
+        .iter()
+        .enumerate()
         {
             place.run(&format!("restore URL {n}/ --only '{only}'")).ok();
             assert_eq!(read(&place, &format!("{n}/media/a.txt")).unwrap(), "second");
@@ -71,8 +78,11 @@ fn a_restore_accepts_each_way_to_name_a_path() {
             assert_eq!(read(&place, file).unwrap(), "second");
         }
         place.run("restore URL/b.jpg x").fails(6, &["exists with other contents"]);
-        // Neither is the root's file of that name.
-        for only in ["media/b.jpg", "typo/b.jpg"] {
+        for command in ["sh -c 'mkdir data/data; touch data/data/b.jpg'", "rm -r data/data"] {
+            place.run(&format!("protect URL data/ -- {command}")).ok();
+        }
+        // None is the root's file of that name.
+        for only in ["media/b.jpg", "typo/b.jpg", "tenant/data/b.jpg", "data/b.jpg"] {
             place.run(&format!("restore URL none/ --only {only}")).fails(3, &["add --at"]);
         }
         assert!(!place.run(&format!("restore URL none/ --only typo --at {time}")).fails(3, &[]).contains("add --at"));
@@ -88,6 +98,7 @@ fn a_time_before_the_history_fails_and_names_the_oldest() {
         let oldest = early.fails(2, &["The oldest time"]).split_whitespace().last().unwrap();
         place.run(&format!("{command} --at {oldest}")).ok();
     }
+    assert!(place.path("copy/app.db").exists() && place.path("copy/b.jpg").exists());
     let empty = Place::new(Kind::Folder);
     empty.run("protect --files URL data/ -- true").ok();
     empty.run("restore URL copy/").ok();

@@ -152,7 +152,15 @@ impl Monitor {
             // The round trip stops a mirror that was fenced while it was idle.
             drop(mirror.replication.sync_point());
         }
-        if let Some(line) = self.notices.observe(self.started.elapsed().as_millis() as u64, &seen) {
+        // The files that these commits wait for report their own trouble.
+        let awaits_files = seen.trouble.is_empty() && mirror.engine.is_held_back();
+        let own = Observation {
+            pending_commits: if awaits_files { 0 } else { seen.pending_commits },
+            stop: None,
+            trouble: seen.trouble.clone(),
+            ..seen
+        };
+        if let Some(line) = self.notices.observe(self.started.elapsed().as_millis() as u64, &own) {
             context.notice(line);
         }
         self.silence = self.find_silence(mirror, &seen);

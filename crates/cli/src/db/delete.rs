@@ -48,7 +48,7 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
     }
     if !yes {
         eprintln!(
-            "This deletes {} with all history, and stops a running program. It cannot be undone.",
+            "This deletes {} with all history, and cannot be undone. A program that still writes there is stopped.",
             counted(count, "database")
         );
         for member in &subject.members {

@@ -1,0 +1,168 @@
+//! Restores the selected databases and files of a directory, and reports what is missing.
+
+use super::database::read_privacy_and_head;
+use crate::db::failure::failure;
+use crate::db::local::disk;
+use crate::db::selection::{Only, Selection, existed};
+use crate::db::{captured, files, holder, times, whole};
+use crate::exit::{self, Status};
+use crate::output::{self, Progress};
+use anyhow::{Context as _, Result};
+use highwater_api::databases::Database;
+use highwater_base::Millis;
+use highwater_client::{Nodes, Options};
+use highwater_protect::counted;
+use highwater_protect::files::Selector;
+use highwater_sqlite::capture::{key_flag, quoted};
+use highwater_sqlite::replicator::ConnectOptions;
+use highwater_sqlite::restore::{self, RestoreMode};
+use serde_json::json;
+use std::num::NonZeroU64;
+use std::path::Path;
+
+/// Restores each database as a plain file, and then the other files. One that fails does not stop the others.
+pub(super) fn restore(
+    url: &str,
+    selection: Selection,
+    wanted: &Only,
+    root: &Path,
+    nodes: Option<&Nodes>,
+    json: bool,
+) -> Result<()> {
+    let Selection { only, databases: mut selected, files: stored, at, lost, is_last_whole } = selection;
+    let holder = holder::of(url, nodes);
+    let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
+    let restore_one = |name: &str, file: &Path, mode: RestoreMode| -> Result<u64> {
+        let parent = file.parent().unwrap_or(root);
+        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
+        let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
+        let mut progress = Progress::new("restoring");
+        let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
+        let url = crate::db::names::stream_url(url, name);
+        let privacy = read_privacy_and_head(&url, file, nodes.cloned())?;
+        let restored =
+            restore::restore_recent(&disk(), &url, file, mode, client, &mut report).inspect_err(|error| {
+                if at.is_none() {
+                    whole::hand_over(&url, error, nodes);
+                }
+            })?;
+        privacy.keep_journal_mode(file);
+        Ok(restored.lsn)
+    };
+    let mut results = Vec::new();
+    let (mut failed, mut newer) = (0, 0);
+    let leave_out = |name: &str| eprintln!("highwater: {name} is left out, because it had no commit yet");
+    for entry in &mut selected {
+        let (name, database) = &*entry;
+        let file = std::path::absolute(root.join(only.destination(name.as_ref()).unwrap_or_default()))?;
+        if !existed(database, at) {
+            leave_out(name);
+            continue;
+        }
+        // The last whole state of the files outlives the retention window, and a database's history does not.
+        let oldest = if is_last_whole { oldest_commit_after(database, at) } else { None };
+        if oldest.is_some() {
+            eprintln!("highwater: warning: {name} no longer has that time, so its oldest state is restored");
+            newer += 1;
+        }
+        let new_folders = Vec::from_iter(file.ancestors().skip(1).take_while(|folder| !folder.exists()));
+        let restored = restore_one(name, &file, oldest.map_or(mode, RestoreMode::Commit));
+        if restored.is_err() && database.contents.is_none() {
+            holder.describe(std::slice::from_mut(entry));
+        }
+        let (name, database) = &*entry;
+        match restored {
+            Err(_) if !existed(database, at) => {
+                leave_out(name);
+                // It fails unless the folder is empty.
+                drop(new_folders.into_iter().try_for_each(std::fs::remove_dir));
+            }
+            Ok(commit) if json => results.push(json!({ "path": file, "commit": commit })),
+            Ok(commit) => println!("{} holds commit {commit}", file.display()),
+            Err(error) => {
+                eprintln!("highwater: {name}: {error:#}");
+                results.push(crate::db::directory::error_json(&file, &error));
+                failed += 1;
+            }
+        }
+    }
+    let databases = selected.iter().filter(|(_, database)| existed(database, at));
+    let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
+    let report = stored.map(|stored| stored.restore_selected(root, &only, &databases)).transpose().map_err(failure)?;
+    let is_live = highwater_protect::files::Status::of(root).is_some()
+        || databases.iter().any(|name| captured::is_captured(&root.join(name)));
+    if is_live && (wanted.is_everything() || failed > 0 || report.as_ref().is_some_and(|it| !it.problems.is_empty())) {
+        warn_of_live_target(url, root, at);
+    }
+    let mut page = json!({ "databases": results, "lost": lost });
+    if let Some(report) = &report {
+        files::print_problems(report);
+        if let Some(damage) = &report.damage {
+            eprintln!("highwater: warning: {damage}");
+        }
+        if let Some(advice) = &report.way_back
+            && !(report.pending.is_empty() && report.incomplete.is_empty())
+        {
+            eprintln!("highwater: {advice}");
+        }
+        page["files"] = serde_json::to_value(report)?;
+    }
+    let has_no_files = report.as_ref().is_none_or(|report| report.paths == 0 && report.pending.is_empty());
+    let is_not_found = !wanted.is_everything() && databases.is_empty() && has_no_files;
+    if json {
+        output::json(&page)?;
+    } else if let Selector::Renamed { from, to } = &only
+        && report.as_ref().is_some_and(|it| it.paths > 0 && it.problems.is_empty())
+    {
+        println!("{} holds {} of {url}", root.join(to).display(), from.display());
+    } else if let Some(report) = &report
+        && !is_not_found
+    {
+        println!(
+            "{} holds {}",
+            root.display(),
+            counted(report.paths.saturating_sub(report.problems.len()), "other stored path")
+        );
+    }
+    let report = report.unwrap_or_default();
+    match (failed, selected.len()) {
+        _ if is_not_found => Err(wanted.not_found(url, at)),
+        (0, _) if !report.problems.is_empty() || !report.pending.is_empty() => {
+            let count = report.problems.len() + report.pending.len();
+            Err(exit::with(
+                Status::Partly,
+                format!("{} could not be restored, or only in an earlier version", counted(count, "path")),
+            ))
+        }
+        (0, _) if !lost.is_empty() || report.damage.is_some() => {
+            Err(exit::with(Status::Partly, "only the intact part of the directory was restored"))
+        }
+        (0, _) if newer > 0 => {
+            Err(exit::with(Status::Partly, format!("the files are older than {}", counted(newer, "database"))))
+        }
+        (0, _) => Ok(()),
+        (failed, all) if failed == all && report.paths <= report.problems.len() => {
+            Err(exit::with(Status::Failed, "no database was restored"))
+        }
+        (failed, all) => {
+            Err(exit::with(Status::Partly, format!("{failed} of {} could not be restored", counted(all, "database"))))
+        }
+    }
+}
+
+/// The oldest commit that can be restored, if it is later than `at`.
+fn oldest_commit_after(database: &Database, at: Option<Millis>) -> Option<NonZeroU64> {
+    let oldest = database.contents.as_ref()?.oldest.as_ref()?;
+    if oldest.time_ms? > at?.0 { NonZeroU64::new(oldest.commit) } else { None }
+}
+
+pub(super) fn warn_of_live_target(url: &str, target: &Path, at: Option<Millis>) {
+    eprintln!(
+        "highwater: warning: {} is in use by `protect`, and a restore replaces nothing in it. To take all of it back \
+         to an earlier time, run `highwater db rollback {} --at {}{}`, and start again",
+        target.display(),
+        quoted(url),
+        times::show(at).unwrap_or("TIME".to_owned()),
+        key_flag(url)
+    );
+}

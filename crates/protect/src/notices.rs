@@ -24,7 +24,7 @@ pub fn explain_slow_start(url: &str, path: &std::path::Path) -> Sender<()> {
     let (path, url) = (path.to_owned(), url.to_owned());
     let explain = move || {
         if started.recv_timeout(SLOW_START) == Err(RecvTimeoutError::Timeout) {
-            note!("the start is waiting until {} has been compared with {url}", path.display());
+            note!("the start is waiting until {} has been compared with {url}, or restored from it", path.display());
         }
     };
     drop(std::thread::Builder::new().name("start".into()).spawn(explain));

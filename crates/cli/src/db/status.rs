@@ -7,6 +7,7 @@ use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_api::copies::CopyStatus;
 use highwater_protect::verdict;
+use highwater_sqlite::capture::quoted;
 use highwater_sqlite::engine::status_page::{CaptureStatus, Status as DatabaseStatus, WriterState};
 use highwater_sqlite::engine::{Engine, Inspection};
 use highwater_sqlite::outbox::state::OutboxStatus;
@@ -21,15 +22,24 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
     let disk = disk();
     if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
         let capture = CaptureStatus::of(file).unwrap_or_default();
+        let directory = file.ancestors().find_map(|root| Some((root, highwater_protect::files::Status::of(root)?.url)));
         let file = file.display();
         if capture.running {
             let condition =
                 capture.condition.as_deref().unwrap_or("capture is starting, or waits for it to be created");
             return Err(exit::with(Status::NotFound, format!("{file} is not replicated yet: {condition}")));
         }
-        let message = format!(
-            "{file} is not bound to a stream; bind it with `highwater db bind {file} URL`, or run it under `highwater protect`"
-        );
+        let message = match directory {
+            Some((root, url)) => format!(
+                "{file} is no captured database. `highwater status {}` shows its directory, and `highwater ls {}` \
+                 lists what is stored",
+                quoted(root.display()),
+                quoted(&url)
+            ),
+            None => format!(
+                "{file} is not bound to a stream; bind it with `highwater db bind {file} URL`, or run it under `highwater protect`"
+            ),
+        };
         return Err(exit::with(Status::NotFound, message));
     }
     let report = read(file)?;

@@ -32,21 +32,7 @@ pub(super) fn decide(
     }
     let stored = find_stored(config, catalog, &exclusions, contact)?;
     for (reading, pattern) in wanted {
-        let Some(kept) = stored.matching(&reading, patterns) else {
-            let advice =
-                readings::as_plain(&reading).map_or("name each path".to_owned(), |it| format!("add {}", flag(&it)));
-            log!(
-                "warning: {} does not leave out {reading}, because {} cannot show what is stored already. To exclude that \
-                 in any case, {advice}",
-                flag(pattern),
-                config.url
-            );
-            continue;
-        };
-        if !kept.is_empty() {
-            warn_of_kept(pattern, &reading, &kept);
-        }
-        if kept.len() <= KEPT_MAX {
+        if let Some(kept) = stored.spared_by(&reading, pattern, patterns) {
             exclusions.readings.insert(reading, kept);
         }
     }
@@ -105,43 +91,65 @@ enum Known {
 }
 
 impl Known {
-    /// The stored paths and folders that only the reading would leave out. `None` if they are unknown.
-    fn matching(&self, reading: &str, patterns: &[String]) -> Option<BTreeSet<String>> {
+    /// What a reading of `pattern` must spare, or `None` if it cannot be used. It warns of either.
+    fn spared_by(&self, reading: &str, pattern: &str, patterns: &[String]) -> Option<BTreeSet<String>> {
         let stored = match self {
             Self::Listed(stored) => stored,
-            Self::LastRun(last) => return last.readings.get(reading).cloned(),
+            Self::LastRun(last) => {
+                let kept = last.readings.get(reading);
+                if kept.is_none_or(|kept| !kept.is_empty()) {
+                    warn_of_unknown(pattern, reading);
+                }
+                return kept.cloned();
+            }
         };
-        let mut kept = BTreeSet::new();
+        let (mut matched, mut has_database) = (BTreeSet::new(), false);
         for (path, kind) in stored.iter().filter(|(path, _)| !is_excluded(patterns, path)) {
             // A file such as `trade-journal` is left out together with `trade`.
             let owner = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
             let is_folder = |it: &Path| it != path || *kind == PathKind::Folder;
-            let matched =
-                with_folders(path).chain(owner.as_deref()).filter(|it| readings::matches(reading, it, is_folder));
-            kept.extend(matched.map(|it| kept_name(reading, it)));
+            for name in
+                with_folders(path).chain(owner.as_deref()).filter(|it| readings::matches(reading, it, is_folder))
+            {
+                matched.insert(name.to_string_lossy().into_owned());
+                has_database |= *kind == PathKind::Database;
+            }
         }
-        Some(kept)
+        let kept = BTreeSet::from_iter(matched.iter().map(|name| kept_name(reading, name.as_ref())));
+        // A database must stay protected under any name that the program gives it.
+        let is_usable = !has_database && kept.len() <= KEPT_MAX;
+        if !matched.is_empty() {
+            let others = match (is_usable, kept == matched) {
+                (false, _) => "So do new paths like them",
+                (true, false) => {
+                    "So do new paths beside them. A match in another folder is left out, even if it was moved there"
+                }
+                (true, true) => "Any other match is left out, even if it was moved there",
+            };
+            warn_of_kept(pattern, reading, &matched, others);
+        }
+        is_usable.then_some(kept)
     }
 }
 
 fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, contact: Contact) -> Result<Known> {
     let root = config.path.canonicalize()?;
     // Only folders show a mirror, so no file is opened.
-    let captured = Tree::new(OsFiles::default(), root.clone(), plain).scan(&|path| path.is_file())?.captured;
+    let mirrored = Tree::new(OsFiles::default(), root.clone(), plain).scan(&|path| path.is_file())?.captured;
+    let of_databases = || protected_roots(mirrored.iter()).remove(&root).map(|record| record.excluded);
+    let last = Remembered::exclusions(&root).or_else(of_databases).unwrap_or_default();
+    // A mirror in a folder that the last run has left out was copied or moved there.
+    let captured =
+        mirrored.iter().filter_map(|file| file.strip_prefix(&root).ok()).filter(|name| !last.matches(&root, name));
     if contact != Contact::Failed
         && let Ok(mut stored) = list(config, catalog, Duration::ZERO)
     {
         // A bucket that is not mounted looks empty, and only the start of such a database notices that.
-        stored.extend(
-            captured
-                .iter()
-                .filter_map(|file| file.strip_prefix(&root).ok())
-                .map(|name| (name.into(), PathKind::Database)),
-        );
+        stored.extend(captured.map(|name| (name.into(), PathKind::Database)));
         return Ok(Known::Listed(stored));
     }
     // Only a directory with a captured database starts in an outage.
-    if captured.is_empty() {
+    if mirrored.is_empty() {
         match list(config, catalog, config.options.timeout) {
             Ok(stored) => return Ok(Known::Listed(stored)),
             Err(error) if error.is_outage() => return Err(error),
@@ -149,8 +157,7 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
             Err(_) => {}
         }
     }
-    let of_databases = || protected_roots(captured.iter()).remove(&root).map(|record| record.excluded);
-    Ok(Known::LastRun(Remembered::exclusions(&root).or_else(of_databases).unwrap_or_default()))
+    Ok(Known::LastRun(last))
 }
 
 fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTreeMap<PathBuf, PathKind>> {
@@ -168,14 +175,22 @@ fn flag(pattern: &str) -> String {
     format!("--exclude {}", quoted(pattern))
 }
 
-fn warn_of_kept(pattern: &str, reading: &str, kept: &BTreeSet<String>) {
+fn warn_of_unknown(pattern: &str, reading: &str) {
+    let advice = readings::as_plain(reading).map_or("name each path".to_owned(), |it| format!("add {}", flag(&it)));
+    log!(
+        "warning: {} does not leave out every {reading}, because the URL cannot show what is stored already. To exclude \
+         that in any case, {advice}",
+        flag(pattern)
+    );
+}
+
+fn warn_of_kept(pattern: &str, reading: &str, kept: &BTreeSet<String>, others: &str) {
     let flags = match readings::as_plain(reading) {
         Some(plain) => flag(&plain),
         None => {
             Vec::from_iter(kept.iter().take(KEPT_MAX).map(|path| flag(&format!("/{}", glob::escape(path))))).join(" ")
         }
     };
-    let others = if kept.len() > KEPT_MAX { "So do new paths like them" } else { "Any other match is left out" };
     log!(
         "warning: {} names paths that are stored already, which stay protected: {}. {others}. To exclude these too, add \
          `{flags}`, which does not delete their stored copies",

@@ -1,7 +1,7 @@
 //! The patterns of `--exclude`.
 
 use super::classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES};
-use super::glob::glob_matches;
+use super::glob::{WILDCARDS, glob_matches};
 use super::readings;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,10 +36,11 @@ impl Exclusions {
     }
 }
 
-/// What a reading must spare for a stored path that it matches. If that is `store/*`, it spares every entry of the
-/// folder, because old files without the new ones would be a state that never existed.
+/// What a reading must spare for a stored path that it matches. If that is `store/*.log`, it spares every entry of the
+/// folder: a store rotates such files, and old ones without the new ones would be a state that never existed.
 pub(crate) fn kept_name(reading: &str, path: &Path) -> String {
-    if reading.ends_with("/*") { all_beside(path) } else { path.to_string_lossy().into_owned() }
+    let is_series = reading.rsplit('/').next().is_some_and(|name| name.contains(WILDCARDS));
+    if is_series { all_beside(path) } else { path.to_string_lossy().into_owned() }
 }
 
 fn all_beside(path: &Path) -> String {

@@ -107,6 +107,9 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
 }
 
 fn unprotected_reason(rows: &[Row], inventory: &Inventory) -> Option<String> {
+    if inventory.files.as_ref().is_some_and(highwater_protect::files::Status::is_starting) {
+        return Some("protect is starting, and is still restoring or comparing this directory".to_owned());
+    }
     let unprotected = Vec::from_iter(rows.iter().filter_map(|row| Some((&row.file, row.unprotected_reason()?))));
     if let Some((file, reason)) = unprotected.first() {
         let (count, all) = (unprotected.len(), counted(rows.len(), "database"));

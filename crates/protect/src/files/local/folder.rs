@@ -22,6 +22,9 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, Open
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+/// The condition until a run has published its first status.
+const STARTING: &str = "its start has not ended";
+
 const VERSION: u32 = 1;
 /// A run locks it. It holds a [`Position`].
 const CUTS: &str = "cuts";
@@ -184,6 +187,12 @@ impl Record {
 }
 
 impl Status {
+    /// Whether `protect` has yet to start the program.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        self.condition.as_deref() == Some(STARTING)
+    }
+
     /// `None` unless the files of this very directory have been protected.
     #[must_use]
     pub fn of(root: &Path) -> Option<Self> {
@@ -192,7 +201,7 @@ impl Status {
         // Before the status, which the run changes before it removes the request.
         let is_damaged = Request::Repair.file(root).exists();
         let published = fs::read(folder.join(STATUS)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let starting = || Self { condition: Some("its start has not ended".to_owned()), ..Self::default() };
+        let starting = || Self { condition: Some(STARTING.to_owned()), ..Self::default() };
         let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         let running = File::open(folder.join(CUTS)).is_ok_and(is_locked);
         let lost = folder.join(LOST).exists().then(|| folder.join(LOST).display().to_string());

@@ -1,7 +1,7 @@
 //! Which stored paths a command covers, and where a restore puts them.
 
 use crate::tree::exclude::with_folders;
-use crate::tree::glob::{ANY_FOLDERS, WILDCARDS, path_matches};
+use crate::tree::glob::{ANY_FOLDERS, path_matches};
 use std::path::{Component, Path, PathBuf};
 
 /// Some paths of a directory, each with all that it holds.
@@ -30,7 +30,8 @@ impl Selector {
         let is_own = |count: &usize| own_paths.iter().any(|own| own.ends_with(PathBuf::from_iter(&names[..*count])));
         let starts = std::iter::once(0).chain((1..=names.len()).rfind(is_own));
         let paths = Vec::from_iter(starts.map(|start| PathBuf::from_iter(&names[start..])));
-        let patterns = paths.iter().filter_map(|path| path.to_str()).filter(|text| text.contains(WILDCARDS));
+        // Brackets and question marks are common in names, and a deleted `a[1]` must not be restored as `a1`.
+        let patterns = paths.iter().filter_map(|path| path.to_str()).filter(|text| text.contains('*'));
         // As with `--exclude`, a pattern without a slash matches at any depth.
         let depth = if typed.components().count() == 1 { format!("{ANY_FOLDERS}/") } else { String::new() };
         let patterns = patterns.map(|pattern| Self::Pattern(format!("{depth}{pattern}")));

@@ -69,7 +69,7 @@ fn stored_paths_stay_protected_until_the_printed_pattern_is_added() {
         place.set_down(false);
         stock_write(&place.path("data/app.db"), &insert(3));
         running.stop();
-        assert_eq!(listed(&place, "URL"), ".env app.db cache cache/a cache/b");
+        assert_eq!(listed(&place, "URL"), ".env app.db cache cache/a cache/b scratch.db");
 
         write(&place, "data/.env", "secret");
         let advised = place.run(&format!("protect {start} --exclude .env -- true"));
@@ -103,4 +103,29 @@ fn a_slash_at_either_end_keeps_its_meaning() {
     let again = place.run("protect URL data/ --exclude 'data/media/*' -- touch data/media/new");
     assert!(!again.fails(0, &["stay protected: media/"]).contains("covers"));
     assert_eq!(listed(&place, "URL media/new"), "media/new");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stored_database_or_rotated_file_stays_protected_under_its_next_name() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/x/al/cache/a", "tea");
+    write(&place, "data/x/store/1.log", "tea");
+    place.sql("--files URL data/", "data/x/al/cache/a.db", CREATE).ok();
+    let renames = "cd data/x; mv al bo; mv store/1.log store/2.log; touch ../other.log";
+    place.run(&format!("protect URL data/ --exclude '**/cache' --exclude '**/*.log' -- sh -c '{renames}'")).ok();
+    assert_eq!(listed(&place, "URL"), "x x/bo x/bo/cache x/bo/cache/a x/bo/cache/a.db x/store x/store/2.log");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_copy_of_a_captured_database_does_not_cancel_an_exclusion() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/backups/key", "secret");
+    write(&place, "data/db/a", "tea");
+    let start = "--files URL data/ --exclude data/backups";
+    place.sql(start, "data/db/a.db", CREATE).ok();
+    place.run(&format!("protect {start} -- cp -r data/db data/backups/monday")).ok();
+    place.run(&format!("protect {start} -- true")).ok();
+    assert_eq!(listed(&place, "URL"), "db db/a db/a.db");
 }

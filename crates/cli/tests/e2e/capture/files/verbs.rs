@@ -104,3 +104,13 @@ fn a_time_before_the_history_fails_and_names_the_oldest() {
     empty.run("restore URL copy/").ok();
     empty.run("restore URL copy/ --at '0s ago'").ok();
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_name_with_brackets_is_not_taken_for_another_file() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/photo1.jpg", "tea");
+    place.run("protect --files URL data/ -- true").ok();
+    place.run("restore URL copy/ --only 'photo[1].jpg'").fails(3, &["add --at"]);
+    place.run("status data/photo1.jpg").fails(3, &["highwater ls"]);
+}

@@ -6,7 +6,7 @@ use crate::error::Result;
 use crate::files::{PathKind, Remembered, Selector, Stored};
 use crate::inventory::protected_roots;
 use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
-use crate::tree::exclude::{Exclusions, is_excluded, kept_name, with_folders};
+use crate::tree::exclude::{Exclusions, is_excluded, with_folders};
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, glob, names, readings};
 use highwater_sqlite::capture::{Options, quoted};
@@ -44,6 +44,7 @@ fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<Str
     let mut wanted = BTreeMap::new();
     for pattern in patterns {
         warn_of_ambiguity(pattern, directory);
+        warn_of_shell_syntax(pattern, directory);
         for reading in readings::of(pattern, directory) {
             if readings::is_root(&reading) {
                 log!(
@@ -60,10 +61,20 @@ fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<Str
     wanted
 }
 
+/// The shell reads `*/` as only the folders, and expands braces. A plain pattern does neither.
+fn warn_of_shell_syntax(pattern: &str, directory: &Path) {
+    if readings::is_any_name(pattern.trim_start_matches("./").trim_matches('/')) {
+        log!("warning: {} leaves out everything in {}, also its databases", flag(pattern), directory.display());
+    }
+    if pattern.split_once('{').and_then(|(_, rest)| rest.split_once('}')).is_some_and(|(list, _)| list.contains(',')) {
+        log!("warning: {} matches its braces literally. Give one --exclude for each alternative", flag(pattern));
+    }
+}
+
 /// `data/x` and `/data/x` can each mean the directory `data` itself, or a folder of that name inside it.
 fn warn_of_ambiguity(pattern: &str, directory: &Path) {
     let relative = pattern.trim_start_matches("./").trim_start_matches('/');
-    let Some((first, _)) = relative.split_once('/') else { return };
+    let Some((first, _)) = relative.split_once('/').filter(|(first, _)| *first != "..") else { return };
     let own = |pattern| {
         readings::of(pattern, directory)
             .into_iter()
@@ -103,7 +114,7 @@ impl Known {
                 return kept.cloned();
             }
         };
-        let (mut matched, mut has_database) = (BTreeSet::new(), false);
+        let (mut matched, mut has_only_files) = (BTreeSet::new(), true);
         for (path, kind) in stored.iter().filter(|(path, _)| !is_excluded(patterns, path)) {
             // A file such as `trade-journal` is left out together with `trade`.
             let owner = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
@@ -112,23 +123,19 @@ impl Known {
                 with_folders(path).chain(owner.as_deref()).filter(|it| readings::matches(reading, it, is_folder))
             {
                 matched.insert(name.to_string_lossy().into_owned());
-                has_database |= *kind == PathKind::Database;
+                has_only_files &= !is_folder(name) && *kind != PathKind::Database;
             }
         }
-        let kept = BTreeSet::from_iter(matched.iter().map(|name| kept_name(reading, name.as_ref())));
-        // A database must stay protected under any name that the program gives it.
-        let is_usable = !has_database && kept.len() <= KEPT_MAX;
-        if !matched.is_empty() {
-            let others = match (is_usable, kept == matched) {
-                (false, _) => "So do new paths like them",
-                (true, false) => {
-                    "So do new paths beside them. A match in another folder is left out, even if it was moved there"
-                }
-                (true, true) => "Any other match is left out, even if it was moved there",
-            };
-            warn_of_kept(pattern, reading, &matched, others);
+        if matched.is_empty() {
+            return Some(matched);
         }
-        is_usable.then_some(kept)
+        // A program renames databases and folders, and rotates a series such as `*.log`. To spare only their stored
+        // names would end their protection at the next rename, and leave a store without its newest files.
+        let is_series = reading.rsplit('/').next().is_some_and(|name| name.contains(glob::WILDCARDS));
+        let is_usable = has_only_files && !is_series && matched.len() <= KEPT_MAX;
+        let others = if is_usable { "A match at any other path is left out" } else { "So do new paths like them" };
+        warn_of_kept(pattern, reading, &matched, others);
+        is_usable.then_some(matched)
     }
 }
 

@@ -1,7 +1,7 @@
 //! The patterns of `--exclude`.
 
 use super::classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES};
-use super::glob::{WILDCARDS, glob_matches};
+use super::glob::glob_matches;
 use super::readings;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,22 +36,11 @@ impl Exclusions {
     }
 }
 
-/// What a reading must spare for a stored path that it matches. If that is `store/*.log`, it spares every entry of the
-/// folder: a store rotates such files, and old ones without the new ones would be a state that never existed.
-pub(crate) fn kept_name(reading: &str, path: &Path) -> String {
-    let is_series = reading.rsplit('/').next().is_some_and(|name| name.contains(WILDCARDS));
-    if is_series { all_beside(path) } else { path.to_string_lossy().into_owned() }
-}
-
-fn all_beside(path: &Path) -> String {
-    format!("{}/", path.parent().unwrap_or(path).display())
-}
-
-/// A database is protected only together with the files beside it.
+/// A spared file may become a database, which is protected only together with the files beside it.
 fn is_kept(kept: &BTreeSet<String>, path: &Path) -> bool {
     let text = path.to_string_lossy();
     let mut names = SQLITE_SUFFIXES.into_iter().chain([CAPTURE_SUFFIX, ""]).filter_map(|it| text.strip_suffix(it));
-    names.any(|name| kept.contains(name)) || kept.contains(&all_beside(path))
+    names.any(|name| kept.contains(name))
 }
 
 /// The path, and the folders between it and the root.

@@ -53,7 +53,7 @@ fn names_root(anchor: &Path, prefix: &[&str], roots: &[PathBuf], resolve: impl F
         .any(|root| root.ends_with(&last_names) || bases.iter().any(|it| root.strip_prefix(it).is_ok_and(leads_there)))
 }
 
-fn is_any_name(segment: &str) -> bool {
+pub(crate) fn is_any_name(segment: &str) -> bool {
     segment.contains('*') && segment.trim_matches(['*', '?']).is_empty()
 }
 

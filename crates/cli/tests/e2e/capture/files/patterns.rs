@@ -50,7 +50,7 @@ fn stored_paths_stay_protected_until_the_printed_pattern_is_added() {
         let start = "URL data/ --exclude '**/.env' --exclude 'data/*.db*' --exclude data/cache";
         let gated = place.gated(start);
         assert_eq!(read(&place, "data/.env").unwrap(), "old");
-        for name in [".env", "cache/b", "cache/.env"] {
+        for name in [".env", "cache/b", "cache/deep/.env"] {
             write(&place, &format!("data/{name}"), "new");
         }
         stock_write(&place.path("data/app.db"), &insert(2));
@@ -69,7 +69,7 @@ fn stored_paths_stay_protected_until_the_printed_pattern_is_added() {
         place.set_down(false);
         stock_write(&place.path("data/app.db"), &insert(3));
         running.stop();
-        assert_eq!(listed(&place, "URL"), ".env app.db cache cache/a cache/b scratch.db");
+        assert_eq!(listed(&place, "URL"), ".env app.db cache cache/a cache/b cache/deep scratch.db");
 
         write(&place, "data/.env", "secret");
         let advised = place.run(&format!("protect {start} --exclude .env -- true"));
@@ -110,11 +110,11 @@ fn a_slash_at_either_end_keeps_its_meaning() {
 fn a_stored_database_or_rotated_file_stays_protected_under_its_next_name() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/x/al/cache/a", "tea");
-    write(&place, "data/x/store/1.log", "tea");
-    place.sql("--files URL data/", "data/x/al/cache/a.db", CREATE).ok();
-    let renames = "cd data/x; mv al bo; mv store/1.log store/2.log; touch ../other.log";
-    place.run(&format!("protect URL data/ --exclude '**/cache' --exclude '**/*.log' -- sh -c '{renames}'")).ok();
-    assert_eq!(listed(&place, "URL"), "x x/bo x/bo/cache x/bo/cache/a x/bo/cache/a.db x/store x/store/2.log");
+    write(&place, "data/x/al/1.log", "tea");
+    place.sql("--files URL data/", "data/x/al/a.db", CREATE).ok();
+    let patterns = "--exclude '**/cache' --exclude '**/*.log' --exclude '**/a.db'";
+    place.run(&format!("protect URL data/ {patterns} -- sh -c 'cd data/x; mv al bo; mv bo/1.log bo/2.log'")).ok();
+    assert_eq!(listed(&place, "URL"), "x x/bo x/bo/2.log x/bo/a.db x/bo/cache x/bo/cache/a");
 }
 
 #[test]
@@ -128,4 +128,13 @@ fn a_copy_of_a_captured_database_does_not_cancel_an_exclusion() {
     place.run(&format!("protect {start} -- cp -r data/db data/backups/monday")).ok();
     place.run(&format!("protect {start} -- true")).ok();
     assert_eq!(listed(&place, "URL"), "db db/a db/a.db");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn syntax_that_only_the_shell_knows_gets_a_warning() {
+    let place = Place::new(Kind::Folder);
+    place
+        .run("protect --quiet URL data/ --exclude '*/' --exclude '*.{env,pem}' -- true")
+        .fails(0, &["everything in", "braces"]);
 }

@@ -3,6 +3,7 @@
 use crate::captures::Captures;
 use crate::config::{Catalog, Config, Target};
 use crate::error::Error;
+use crate::files::Running;
 use crate::finishing::finish_all;
 use crate::gate::Gates;
 use crate::member::{Database, Directory, Launcher};
@@ -13,7 +14,7 @@ use crate::supervisor::{self, STOP_GRACE, Supervisor};
 use crate::words::{counted, warn_if_shortened};
 use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
-use highwater_sqlite::capture::{CaptureError, Finished, Setup, Usage};
+use highwater_sqlite::capture::{CaptureError, Condition, Finished, Setup, Usage};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
@@ -191,6 +192,8 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     let has_gap = captures.view().gap.is_some() || databases.iter().any(|database| may_miss_commits(database));
     let files = captures.files.as_ref().map_or(Ok(true), |files| files.finish(failure.as_ref()));
     let has_all_files = files == Ok(true);
+    // A finished capture no longer shows its condition.
+    let doubts = Vec::from_iter(databases.iter().map(doubt));
     let send = || {
         let results = finish(config, captures, &databases);
         // A program that we have killed may have been saving a file.
@@ -198,7 +201,10 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
         (results, is_whole)
     };
     let results = captures.files.as_ref().map_or_else(|| send().0, |files| files.around_last_commits(send));
-    let commits = Vec::from_iter(results.iter().map(|result| result.as_ref().map_or(0, |done| done.lsn)));
+    let mut commits = Vec::new();
+    for ((database, result), doubt) in databases.iter().zip(&results).zip(doubts) {
+        commits.push(stored_commit(database, result, doubt));
+    }
     let mut ending = Ending { status, ..report(&databases, results) };
     ending.errors.splice(..0, files.err());
     // The last commits may have been the first to need a claim.
@@ -215,7 +221,7 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
         log!("warning: the next start restores the old names of renamed databases: {error}");
     }
     let is_complete = has_all_files && !has_gap && ending.errors.is_empty() && ending.stop_reason.is_none();
-    announce_stop(&databases, &commits, captures.files.is_some(), is_complete);
+    announce_stop(captures, &databases, &commits, is_complete);
     if ending.is_fenced() {
         ending.last_host = captures.ownerships[0].last_record().and_then(|record| record.host);
     }
@@ -228,14 +234,37 @@ fn may_miss_commits(database: &Database) -> bool {
     matches!(cause, Some(Code::WalElsewhere | Code::ExclusiveLock | Code::DatabaseUnused))
 }
 
+/// Why the URL may no longer hold the commits that it has acknowledged, as after a deletion.
+fn doubt(database: &Arc<Database>) -> Option<Condition> {
+    let cause = database.capture.health().cause?;
+    matches!(cause.kind(), Code::Rejected | Code::Stale).then_some(cause)
+}
+
+/// The last commit that the URL is known to hold, or 0. It warns of a doubt.
+fn stored_commit(database: &Database, result: &Result<Finished, CaptureError>, doubt: Option<Condition>) -> u64 {
+    match (result, doubt) {
+        (Ok(finished), None) => finished.lsn,
+        (Ok(_), Some(doubt)) => {
+            log!("warning: {} may be missing at its URL: {}", database.name.file.display(), doubt.message);
+            0
+        }
+        (Err(_), _) => 0,
+    }
+}
+
 /// A user may discard the disk after "all changes", so in any doubt this names only what is stored.
-fn announce_stop(databases: &[Arc<Database>], commits: &[u64], has_files: bool, is_complete: bool) {
+fn announce_stop(captures: &Captures, databases: &[Arc<Database>], commits: &[u64], is_complete: bool) {
     let stored = Vec::from_iter(databases.iter().zip(commits).filter(|(_, commit)| **commit > 0));
     if !is_complete || stored.len() < databases.len() {
         for (database, commit) in stored {
             note!("{} is stored up to commit {commit}", database.name.file.display());
         }
-    } else if has_files {
+    } else if captures.files.as_ref().is_some_and(Running::withholds_deletions) {
+        log!(
+            "all changes but the last deletions are stored. Those took the last database, which may be an accident, so a \
+             restore undoes them"
+        );
+    } else if captures.files.is_some() {
         note!("all changes are stored");
     } else if !stored.is_empty() {
         note!("all changes to {} are stored", counted(stored.len(), "database"));

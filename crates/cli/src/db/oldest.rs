@@ -13,13 +13,21 @@ pub(super) fn explain(error: anyhow::Error, url: &str, at: Option<Millis>, nodes
     if at.is_none() || exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
         return error;
     }
-    match times::show(find(url, nodes).unwrap_or_default().filter(|oldest| Some(*oldest) > at)) {
-        Some(oldest) => exit::with_advice(&error, &format!("The oldest time that can be restored in full is {oldest}")),
-        None => error,
-    }
+    let Some(oldest) = find(url, nodes).unwrap_or_default().filter(|oldest| Some(oldest.whole) > at) else {
+        return error;
+    };
+    let [first, whole] = [oldest.first, oldest.whole].map(|time| times::show(Some(time)).unwrap_or_default());
+    let later = if first == whole { String::new() } else { format!(". More was stored within a minute, by {whole}") };
+    exit::with_advice(&error, &format!("The oldest time that can be restored is {first}{later}"))
 }
 
-fn find(url: &str, nodes: Option<&Nodes>) -> Result<Option<Millis>> {
+struct Oldest {
+    first: Millis,
+    /// By this time, every member of the first start had begun.
+    whole: Millis,
+}
+
+fn find(url: &str, nodes: Option<&Nodes>) -> Result<Option<Oldest>> {
     let holder = holder::of(url, nodes);
     let mut below = list::below_once(url, nodes.cloned())?;
     if below.is_database {
@@ -40,7 +48,10 @@ fn find(url: &str, nodes: Option<&Nodes>) -> Result<Option<Millis>> {
         began.extend(stored.history(0, 0)?.0);
         retained.extend(stored.retained_from_ms()?);
     }
+    if let Some(time) = retained.into_iter().max().map(Millis) {
+        return Ok(Some(Oldest { first: time, whole: time }));
+    }
     let first_ms = began.iter().copied().min().unwrap_or(0);
     let first_start_ms = began.into_iter().filter(|time_ms| time_ms - first_ms <= FIRST_START_MS).max();
-    Ok(retained.into_iter().max().or(first_start_ms).map(Millis))
+    Ok(first_start_ms.map(|whole_ms| Oldest { first: Millis(first_ms), whole: Millis(whole_ms) }))
 }

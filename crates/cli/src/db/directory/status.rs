@@ -107,7 +107,7 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
 }
 
 fn unprotected_reason(rows: &[Row], inventory: &Inventory) -> Option<String> {
-    if inventory.files.as_ref().is_some_and(highwater_protect::files::Status::is_starting) {
+    if inventory.files.as_ref().is_some_and(|files| files.starting) {
         return Some("protect is starting, and is still restoring or comparing this directory".to_owned());
     }
     let unprotected = Vec::from_iter(rows.iter().filter_map(|row| Some((&row.file, row.unprotected_reason()?))));

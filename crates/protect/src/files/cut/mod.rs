@@ -155,6 +155,11 @@ impl<H: Host> Cutter<H> {
         !self.deletions.is_empty()
     }
 
+    /// Whether deletions stay unrecorded, because the last database went with them.
+    pub fn withholds_deletions(&self) -> bool {
+        self.deletions.is_wiped && self.has_unstored_deletions()
+    }
+
     pub fn awaits_deletions(&self) -> bool {
         self.deletions.awaited(self.oldest_pending()).next().is_some()
     }

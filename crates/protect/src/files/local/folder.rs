@@ -22,9 +22,6 @@ use std::os::unix::fs::{DirBuilderExt as _, FileExt as _, MetadataExt as _, Open
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
-/// The condition until a run has published its first status.
-const STARTING: &str = "its start has not ended";
-
 const VERSION: u32 = 1;
 /// A run locks it. It holds a [`Position`].
 const CUTS: &str = "cuts";
@@ -73,6 +70,9 @@ pub struct Status {
     pub url: String,
     /// Whether `protect` is following them now.
     pub running: bool,
+    /// Whether that run is still restoring or comparing them.
+    #[serde(skip)]
+    pub starting: bool,
     /// Whether it has ended after storing its last changes.
     pub closed: bool,
     /// The files, folders and links that are stored.
@@ -187,12 +187,6 @@ impl Record {
 }
 
 impl Status {
-    /// Whether `protect` has yet to start the program.
-    #[must_use]
-    pub fn is_starting(&self) -> bool {
-        self.condition.as_deref() == Some(STARTING)
-    }
-
     /// `None` unless the files of this very directory have been protected.
     #[must_use]
     pub fn of(root: &Path) -> Option<Self> {
@@ -201,9 +195,10 @@ impl Status {
         // Before the status, which the run changes before it removes the request.
         let is_damaged = Request::Repair.file(root).exists();
         let published = fs::read(folder.join(STATUS)).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        let starting = || Self { condition: Some(STARTING.to_owned()), ..Self::default() };
         let is_locked = |file: File| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock));
         let running = File::open(folder.join(CUTS)).is_ok_and(is_locked);
+        let starting =
+            || Self { starting: running, condition: Some("its start has not ended".to_owned()), ..Self::default() };
         let lost = folder.join(LOST).exists().then(|| folder.join(LOST).display().to_string());
         let mut status =
             Self { url, running, closed: !running && closed_ms.is_some(), lost, ..published.unwrap_or_else(starting) };

@@ -215,6 +215,7 @@ impl Cutting {
             *self.shared.shown_cut.locked() = Arc::downgrade(&self.cutter.host.reader.lease);
         }
         self.cutter.cut(finished.files)?;
+        self.shared.withholds_deletions.store(self.cutter.withholds_deletions(), SeqCst);
         if let Some(pacing) = pacing
             && self.cutter.catalog.cuts > cuts_before
         {

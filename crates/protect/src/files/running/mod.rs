@@ -64,6 +64,7 @@ impl Running {
             is_damaged: false.into(),
             is_stream_lost: false.into(),
             is_silent: false.into(),
+            withholds_deletions: false.into(),
             syncer: OnceLock::new(),
             started: Instant::now(),
             is_first_upload: opening.origin == Origin::First && !opening.reconciled.unstored.is_empty(),
@@ -131,6 +132,10 @@ impl Running {
 
     pub fn is_first_upload(&self) -> bool {
         self.shared.is_first_upload
+    }
+
+    pub fn withholds_deletions(&self) -> bool {
+        self.shared.withholds_deletions.load(SeqCst)
     }
 
     pub fn has_cut(&self) -> bool {

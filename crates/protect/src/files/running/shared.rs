@@ -88,6 +88,7 @@ pub(super) struct Shared {
     pub is_stream_lost: AtomicBool,
     /// The check of an idle directory without a database has hung.
     pub is_silent: AtomicBool,
+    pub withholds_deletions: AtomicBool,
     /// Runs [`super::syncing::run`].
     pub syncer: OnceLock<Thread>,
     /// When the start ended. The time of its restore or its comparison is no lag.

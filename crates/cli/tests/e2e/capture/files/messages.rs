@@ -5,7 +5,8 @@ use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, WAL_MODE};
 use crate::content::stock_write;
-use crate::fixture::wait_for;
+use crate::fixture::{signal, wait_for};
+use rustix::process::Signal;
 use std::fs;
 use std::io::Write as _;
 use std::sync::atomic::Ordering::SeqCst;
@@ -97,4 +98,26 @@ fn a_slow_first_upload_shows_its_files() {
     running.wait_for("sending files: 0 B of 1.00 MiB");
     place.link.holds_uploads.store(false, SeqCst);
     running.wait_for("the first upload has finished");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stop_does_not_call_a_deleted_database_stored() {
+    let place = Place::new(Kind::Server);
+    place.sql("URL app.db", "app.db", CREATE).ok();
+    let running = place.sidecar("URL app.db");
+    wait_for("the verdict", || (place.run("status app.db --check").status == 0).then_some(()));
+    place.run("db delete URL --yes").ok();
+    wait_for("the deletion to be noticed", || (place.run("status app.db --check").status != 0).then_some(()));
+    signal(&running.process, Signal::TERM);
+    let log = running.ends(0, "may be missing");
+    assert!(!log.contains(" stored"), "{log}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stop_names_the_deletions_that_it_withholds() {
+    let place = Place::new(Kind::Folder);
+    place.sql("--files URL data/", "data/app.db", CREATE).ok();
+    place.run("protect --quiet URL data/ -- rm data/app.db").fails(0, &["a restore undoes them"]);
 }

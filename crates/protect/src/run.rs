@@ -14,7 +14,7 @@ use crate::supervisor::{self, STOP_GRACE, Supervisor};
 use crate::words::{counted, warn_if_shortened};
 use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
-use highwater_sqlite::capture::{CaptureError, Condition, Finished, Setup, Usage};
+use highwater_sqlite::capture::{CaptureError, Condition, Finished, Health, Setup, Usage};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
@@ -193,7 +193,7 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     let files = captures.files.as_ref().map_or(Ok(true), |files| files.finish(failure.as_ref()));
     let has_all_files = files == Ok(true);
     // A finished capture no longer shows its condition.
-    let doubts = Vec::from_iter(databases.iter().map(doubt));
+    let healths = Vec::from_iter(databases.iter().map(|database| database.capture.health()));
     let send = || {
         let results = finish(config, captures, &databases);
         // A program that we have killed may have been saving a file.
@@ -201,10 +201,8 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
         (results, is_whole)
     };
     let results = captures.files.as_ref().map_or_else(|| send().0, |files| files.around_last_commits(send));
-    let mut commits = Vec::new();
-    for ((database, result), doubt) in databases.iter().zip(&results).zip(doubts) {
-        commits.push(stored_commit(database, result, doubt));
-    }
+    let commits = Vec::from_iter(results.iter().map(|result| result.as_ref().map_or(0, |done| done.lsn)));
+    let first_doubt = healths.into_iter().zip(&commits).find_map(|(health, commit)| doubt(health, *commit));
     let mut ending = Ending { status, ..report(&databases, results) };
     ending.errors.splice(..0, files.err());
     // The last commits may have been the first to need a claim.
@@ -221,7 +219,10 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
         log!("warning: the next start restores the old names of renamed databases: {error}");
     }
     let is_complete = has_all_files && !has_gap && ending.errors.is_empty() && ending.stop_reason.is_none();
-    announce_stop(captures, &databases, &commits, is_complete);
+    announce_stop(captures, &databases, &commits, is_complete && first_doubt.is_none());
+    if is_complete && let Some(doubt) = first_doubt {
+        log!("warning: keep this disk, because a problem has lasted until the stop: {}", doubt.message);
+    }
     if ending.is_fenced() {
         ending.last_host = captures.ownerships[0].last_record().and_then(|record| record.host);
     }
@@ -234,30 +235,19 @@ fn may_miss_commits(database: &Database) -> bool {
     matches!(cause, Some(Code::WalElsewhere | Code::ExclusiveLock | Code::DatabaseUnused))
 }
 
-/// Why the URL may no longer hold the commits that it has acknowledged, as after a deletion.
-fn doubt(database: &Arc<Database>) -> Option<Condition> {
-    let cause = database.capture.health().cause?;
-    matches!(cause.kind(), Code::Rejected | Code::Stale).then_some(cause)
+/// Why the URL may no longer hold what it has acknowledged, as after a deletion. `before` is the health before the stop.
+fn doubt(before: Health, last_commit: u64) -> Option<Condition> {
+    let has_confirmed_since = last_commit > before.acknowledged_commit;
+    // A stop repairs damage, or fails.
+    before.cause.filter(|cause| last_commit > 0 && !has_confirmed_since && cause.kind() != Code::Damaged)
 }
 
-/// The last commit that the URL is known to hold, or 0. It warns of a doubt.
-fn stored_commit(database: &Database, result: &Result<Finished, CaptureError>, doubt: Option<Condition>) -> u64 {
-    match (result, doubt) {
-        (Ok(finished), None) => finished.lsn,
-        (Ok(_), Some(doubt)) => {
-            log!("warning: {} may be missing at its URL: {}", database.name.file.display(), doubt.message);
-            0
-        }
-        (Err(_), _) => 0,
-    }
-}
-
-/// A user may discard the disk after "all changes", so in any doubt this names only what is stored.
+/// A user may discard the disk after "all changes", so in any doubt this names only what was stored.
 fn announce_stop(captures: &Captures, databases: &[Arc<Database>], commits: &[u64], is_complete: bool) {
     let stored = Vec::from_iter(databases.iter().zip(commits).filter(|(_, commit)| **commit > 0));
     if !is_complete || stored.len() < databases.len() {
         for (database, commit) in stored {
-            note!("{} is stored up to commit {commit}", database.name.file.display());
+            note!("{} was stored up to commit {commit}", database.name.file.display());
         }
     } else if captures.files.as_ref().is_some_and(Running::withholds_deletions) {
         log!(

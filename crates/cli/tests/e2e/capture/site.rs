@@ -215,7 +215,7 @@ impl Running {
     pub fn stop(self) -> String {
         signal(&self.process, Signal::TERM);
         let log = self.ends(0, "");
-        assert!(log.contains("highwater: all changes") || log.contains("is stored up to commit"), "{log}");
+        assert!(log.contains("highwater: all changes") || log.contains("was stored up to commit"), "{log}");
         log
     }
 }

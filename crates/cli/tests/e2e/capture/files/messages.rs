@@ -5,8 +5,7 @@ use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, WAL_MODE};
 use crate::content::stock_write;
-use crate::fixture::{signal, wait_for};
-use rustix::process::Signal;
+use crate::fixture::wait_for;
 use std::fs;
 use std::io::Write as _;
 use std::sync::atomic::Ordering::SeqCst;
@@ -36,7 +35,7 @@ fn an_ordinary_start_prints_two_lines_and_its_stop_one() {
     stock_write(&place.path("outside.db"), CREATE);
     std::os::unix::fs::symlink(place.path("outside.db"), root.join("link.db")).unwrap();
     place.run("protect --quiet URL data/ -- true").fails(0, &["warning", "link.db"]);
-    assert!(!place.run("protect URL data/ -- true").fails(0, &["app.db is stored up to"]).contains("all changes"));
+    assert!(!place.run("protect URL data/ -- true").fails(0, &["app.db was stored up to"]).contains("all changes"));
 }
 
 #[test]
@@ -102,16 +101,21 @@ fn a_slow_first_upload_shows_its_files() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_stop_does_not_call_a_deleted_database_stored() {
-    let place = Place::new(Kind::Server);
-    place.sql("URL app.db", "app.db", CREATE).ok();
-    let running = place.sidecar("URL app.db");
-    wait_for("the verdict", || (place.run("status app.db --check").status == 0).then_some(()));
-    place.run("db delete URL --yes").ok();
-    wait_for("the deletion to be noticed", || (place.run("status app.db --check").status != 0).then_some(()));
-    signal(&running.process, Signal::TERM);
-    let log = running.ends(0, "may be missing");
-    assert!(!log.contains(" stored"), "{log}");
+fn a_stop_does_not_call_a_lost_database_stored() {
+    for kind in [Kind::Server, Kind::Folder] {
+        let mut place = Place::new(kind);
+        place.sql("URL app.db", "app.db", CREATE).ok();
+        let running = place.sidecar("URL app.db");
+        wait_for("the verdict", || (place.run("status app.db --check").status == 0).then_some(()));
+        if matches!(kind, Kind::Server) {
+            place.run("db delete URL --yes").ok();
+        } else {
+            place.set_down(true);
+        }
+        wait_for("the loss to be noticed", || (place.run("status app.db --check").status != 0).then_some(()));
+        let log = running.stop();
+        assert!(log.contains("keep this disk") && !log.contains("all changes"), "{log}");
+    }
 }
 
 #[test]

@@ -214,7 +214,7 @@ test("a deletion says what is lost, and leaves what `db delete` leaves", async (
   }
   // A JavaScript number would round this ID.
   const rollback = '"rollback":{"id":18446744073709551557,"at_ms":1,"undo_ms":null,"commits":{},"finished":true,"restarted":true}';
-  for (const path of ["web/site", "cli/site"]) await writeLine(path, (await readLine(path)).replace(/}$/, `,${rollback}}`));
+  for (const path of ["web/site", "cli/site"]) await writeLine(path, (await readLine(path)).replace(/"directory":/, `${rollback},$&`));
   const compare = async (path, ...flags) => {
     highwater("db", "delete", `cli/${path}`, "--yes", ...flags);
     assert.deepEqual(await streamsBelow("web/"), await streamsBelow("cli/"));
@@ -228,6 +228,7 @@ test("a deletion says what is lost, and leaves what `db delete` leaves", async (
   assert.match(await remove("Delete directory", "web/site/part"), /A restore of the directory web\/site will lack/);
   await compare("site/part", "--recursive");
   assert.equal((await readLine("web/site")).replace("/web-site", "/cli-site"), await readLine("cli/site"));
+  assert.ok((await readLine("web/site")).includes(rollback));
 
   await open("web/site");
   await see("2 files, ");

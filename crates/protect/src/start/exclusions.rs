@@ -27,6 +27,16 @@ pub(super) fn decide(
     warn_of_plain_only("--leave-alone", &config.left_alone, &config.path);
     let mut exclusions = Exclusions::plain(patterns);
     let wanted = wanted_readings(patterns, &config.path);
+    // The readings would leave out the very path that the user means to keep.
+    if let Some(negation) = patterns.iter().find(|pattern| pattern.starts_with('!')) {
+        log!(
+            "warning: {} brings no path back, because ! is matched literally. Until you remove it, every pattern is read \
+             only from inside {}, with ** as *",
+            flag(negation),
+            config.path.display()
+        );
+        return Ok(exclusions);
+    }
     if wanted.is_empty() {
         return Ok(exclusions);
     }
@@ -61,10 +71,16 @@ fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<Str
     wanted
 }
 
-/// The shell reads `*/` as only the folders, and expands braces. A plain pattern does neither.
+/// The shell reads `*/` as any folder, also the directory itself, and expands braces. No reading does.
 fn warn_of_shell_syntax(pattern: &str, directory: &Path) {
     if readings::is_any_name(pattern.trim_start_matches("./").trim_matches('/')) {
         log!("warning: {} leaves out everything in {}, also its databases", flag(pattern), directory.display());
+    }
+    if let Some(name) = pattern.strip_prefix("*/")
+        && directory.join(name).is_file()
+    {
+        let advice = flag(&format!("/{name}"));
+        log!("warning: {} matches only in subfolders. To leave out {name} too, add `{advice}`", flag(pattern));
     }
     if pattern.split_once('{').and_then(|(_, rest)| rest.split_once('}')).is_some_and(|(list, _)| list.contains(',')) {
         log!("warning: {} matches its braces literally. Give one --exclude for each alternative", flag(pattern));

@@ -125,3 +125,14 @@ fn a_stop_names_the_deletions_that_it_withholds() {
     place.sql("--files URL data/", "data/app.db", CREATE).ok();
     place.run("protect --quiet URL data/ -- rm data/app.db").fails(0, &["a restore undoes them"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_program_without_a_gate_is_suspected_after_a_minute() {
+    let place = Place::new(Kind::Folder);
+    place.sql("--files URL data/", "data/app.db", &format!("{WAL_MODE}; {CREATE}")).ok();
+    let mut running = place.sidecar("URL data/");
+    std::thread::sleep(Duration::from_secs(48));
+    assert!(!running.log().contains("database_unused"));
+    running.wait_for("database_unused");
+}

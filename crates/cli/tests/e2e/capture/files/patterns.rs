@@ -138,3 +138,13 @@ fn syntax_that_only_the_shell_knows_gets_a_warning() {
         .run("protect --quiet URL data/ --exclude '*/' --exclude '*.{env,pem}' -- true")
         .fails(0, &["everything in", "braces"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_negated_path_is_not_left_out() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/.env", "secret");
+    let start = "--quiet URL data/ --exclude '**/*.db' --exclude '!main.db' --exclude '*/.env'";
+    place.sql(start, "data/main.db", CREATE).fails(0, &["brings no path back", "`--exclude /.env`"]);
+    assert_eq!(listed(&place, "URL"), "main.db");
+}

@@ -32,6 +32,8 @@ use std::time::{Duration, Instant};
 
 /// How often a held response checks its timeout.
 const HOLD_POLL: Duration = Duration::from_millis(100);
+/// How long a program without a gate is assumed to need for its start.
+const UNGATED_START: Duration = Duration::from_secs(60);
 /// How long the databases of a response may take to log their commits, before each is left to its own wait.
 const JOINT_LOG_TIMEOUT: Duration = Duration::from_millis(500);
 /// A response that waits this long is explained in the log.
@@ -240,7 +242,12 @@ impl Capture {
     /// Like [`Self::ticket`], but it is no sign that the application is up and should have opened its database.
     #[must_use]
     pub fn ticket_without_response(&self) -> u64 {
-        self.take_ticket(lock(&self.shared.queue))
+        let mut queue = lock(&self.shared.queue);
+        // Only a gate sees a response. A program with a mistyped path must not stay "protected" without one.
+        if !self.context.setup.as_ref().is_some_and(|setup| setup.has_gate) {
+            queue.responded_at.get_or_insert_with(|| Instant::now() + UNGATED_START);
+        }
+        self.take_ticket(queue)
     }
 
     fn take_ticket<'a>(&'a self, mut queue: MutexGuard<'a, Queue>) -> u64 {

@@ -82,6 +82,8 @@ impl Monitor {
             self.warning = None;
             return;
         }
+        // Without a gate, that time is assumed, and may still lie ahead.
+        let responded_at = responded_at.filter(|at| *at <= Instant::now());
         let suspect_at = responded_at.map(|at| if is_missing { at } else { at + OPEN_TIMEOUT });
         let suspect_at = suspect_at.filter(|at| *at <= Instant::now());
         let is_due = match self.use_checked_at {

@@ -34,7 +34,7 @@ pub(crate) struct Queue {
     spans: Vec<Span>,
     /// Counts the followers, so that an earlier one ends.
     pub generation: u64,
-    /// When the gate first relayed a response.
+    /// When the gate first relayed a response, or when a program without a gate is assumed to be up.
     pub responded_at: Option<Instant>,
     /// A response, or a change of the files beside it, has waited for its commits.
     pub has_issued_ticket: bool,

@@ -12,7 +12,8 @@
 //!   `renames`: the old names that no start restores; `rotation`: which of two uploads goes first
 //! - [`record`]: a directory's members and unfinished operations; `roster` keeps them current during a run
 //! - [`files`]: the rest of a directory, with `--files`
-//! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`, `words`: messages
+//! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`, `stop_report`,
+//!   `words`: messages
 //! - [`verdict`]: protected or not, for `metrics` and for [`inventory`], which looks at a directory from outside
 //! - [`platform`]: the calls that differ between Linux and macOS
 //!
@@ -52,6 +53,7 @@ mod roster;
 mod rotation;
 mod run;
 mod start;
+mod stop_report;
 pub mod supervisor;
 #[cfg(test)]
 mod tests;

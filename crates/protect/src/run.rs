@@ -3,18 +3,17 @@
 use crate::captures::Captures;
 use crate::config::{Catalog, Config, Target};
 use crate::error::Error;
-use crate::files::Running;
 use crate::finishing::finish_all;
 use crate::gate::Gates;
 use crate::member::{Database, Directory, Launcher};
 use crate::metrics::{self, Waits};
 use crate::notices;
 use crate::start;
+use crate::stop_report::{self, Sent, doubt, may_miss_commits};
 use crate::supervisor::{self, STOP_GRACE, Supervisor};
-use crate::words::{counted, warn_if_shortened};
+use crate::words::warn_if_shortened;
 use highwater_base::Lock as _;
-use highwater_client::code::{Code, Coded as _};
-use highwater_sqlite::capture::{CaptureError, Condition, Finished, Health, Setup, Usage};
+use highwater_sqlite::capture::{CaptureError, Finished, Setup, Usage};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, channel};
@@ -219,46 +218,12 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
         log!("warning: the next start restores the old names of renamed databases: {error}");
     }
     let is_complete = has_all_files && !has_gap && ending.errors.is_empty() && ending.stop_reason.is_none();
-    announce_stop(captures, &databases, &commits, is_complete && first_doubt.is_none());
-    if is_complete && let Some(doubt) = first_doubt {
-        log!("warning: keep this disk, because a problem has lasted until the stop: {}", doubt.message);
-    }
+    let sent = if is_complete { first_doubt.map_or(Sent::All, Sent::Doubted) } else { Sent::Some };
+    stop_report::announce(config, captures, &databases, &commits, sent);
     if ending.is_fenced() {
         ending.last_host = captures.ownerships[0].last_record().and_then(|record| record.host);
     }
     ending
-}
-
-/// Whether the program may have made commits that capture cannot see, or cannot tell apart.
-fn may_miss_commits(database: &Database) -> bool {
-    let cause = database.capture.health().cause.map(|cause| cause.kind());
-    matches!(cause, Some(Code::WalElsewhere | Code::ExclusiveLock | Code::DatabaseUnused))
-}
-
-/// Why the URL may no longer hold what it has acknowledged, as after a deletion. `before` is the health before the stop.
-fn doubt(before: Health, last_commit: u64) -> Option<Condition> {
-    let has_confirmed_since = last_commit > before.acknowledged_commit;
-    // A stop repairs damage, or fails.
-    before.cause.filter(|cause| last_commit > 0 && !has_confirmed_since && cause.kind() != Code::Damaged)
-}
-
-/// A user may discard the disk after "all changes", so in any doubt this names only what was stored.
-fn announce_stop(captures: &Captures, databases: &[Arc<Database>], commits: &[u64], is_complete: bool) {
-    let stored = Vec::from_iter(databases.iter().zip(commits).filter(|(_, commit)| **commit > 0));
-    if !is_complete || stored.len() < databases.len() {
-        for (database, commit) in stored {
-            note!("{} was stored up to commit {commit}", database.name.file.display());
-        }
-    } else if captures.files.as_ref().is_some_and(Running::withholds_deletions) {
-        log!(
-            "all changes but the last deletions are stored. Those took the last database, which may be an accident, so a \
-             restore undoes them"
-        );
-    } else if captures.files.is_some() {
-        note!("all changes are stored");
-    } else if !stored.is_empty() {
-        note!("all changes to {} are stored", counted(stored.len(), "database"));
-    }
 }
 
 fn finish(config: &Config, captures: &Captures, databases: &[Arc<Database>]) -> Vec<Result<Finished, CaptureError>> {

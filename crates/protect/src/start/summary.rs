@@ -41,7 +41,10 @@ pub(super) fn of_directory(databases: &[Arc<Database>], files: Option<&Opening>,
     let is_empty = amount(|it| it != Started::Empty).count == 0 && !files.is_some_and(Opening::has_stored_files);
     match (is_empty, parts.is_empty()) {
         (true, true) => format!("found no database here or at {url}, and starts empty. {IF_UNEXPECTED}"),
-        (true, false) => format!("{}, which starts empty. {IF_UNEXPECTED}", parts.join(", ")),
+        (true, false) => format!(
+            "{}. That URL held nothing, and there is no database here, so the program starts empty. {IF_UNEXPECTED}",
+            parts.join(", ")
+        ),
         (false, true) => format!("continued at {url}"),
         (false, false) => parts.join(", "),
     }

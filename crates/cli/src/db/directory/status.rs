@@ -152,7 +152,13 @@ fn print_databases(rows: &[Row]) -> Result<()> {
 }
 
 fn print_files(files: &highwater_protect::files::Status) {
-    println!("{} stored, {} pending", counted(files.paths, "other path"), files.pending_count);
+    let stored = counted(files.paths, "other path");
+    // Only a run that is keeping up has counted what it has yet to send.
+    if files.pending_count > 0 || (files.running && files.condition.is_none()) {
+        println!("{stored} stored, {} pending", files.pending_count);
+    } else {
+        println!("{stored} stored");
+    }
     for name in &files.pending {
         println!("  {name} is pending");
     }

@@ -146,6 +146,7 @@ impl Cutting {
         let barrier = self.shared.barrier.clone();
         self.follow_retention();
         self.step(true, false)?;
+        self.shared.publish();
         while !self.shared.is_closing.load(SeqCst) {
             if barrier.has_ended() {
                 return Err(crate::error::Error::TakenOver);

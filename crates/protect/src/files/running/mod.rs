@@ -142,6 +142,11 @@ impl Running {
         self.shared.summary.locked().is_some()
     }
 
+    pub fn has_stored_any(&self) -> bool {
+        let (paths, _) = self.counts();
+        self.shared.last_mark.get().map_or(paths, |mark| mark.summary.paths) > 0
+    }
+
     pub fn has_stored_all(&self) -> bool {
         self.shared.summary.locked().as_ref().is_some_and(|summary| summary.condition.is_none())
     }

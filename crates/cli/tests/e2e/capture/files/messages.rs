@@ -136,3 +136,31 @@ fn a_program_without_a_gate_is_suspected_after_a_minute() {
     assert!(!running.log().contains("database_unused"));
     running.wait_for("database_unused");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stop_finds_a_loss_that_the_run_has_not_noticed() {
+    for (start, lost) in [("data/app.db", ""), ("data/", ""), ("data/", "app.db"), ("data/ --files", "")] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/photo", "tea");
+        place.sql(&format!("URL {start}"), "data/app.db", CREATE).ok();
+        let run = place.run(&format!("protect URL {start} -- sh -c 'sleep 1; mv replica/app/{lost} gone'"));
+        assert!(!run.fails(0, &["keep this disk"]).contains("all changes"), "{start} {lost}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stop_says_that_an_empty_directory_has_stored_nothing() {
+    let run = Place::new(Kind::Folder).run("protect --files URL data/ -- touch elsewhere");
+    assert!(!run.fails(0, &["check its path"]).contains("all changes"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn status_counts_no_pending_files_after_a_stop() {
+    let place = Place::new(Kind::Folder);
+    place.sql("--files URL data/", "data/app.db", CREATE).ok();
+    write(&place, "data/unsent", "tea");
+    assert!(!place.run("status data").ok().contains("0 pending"));
+}

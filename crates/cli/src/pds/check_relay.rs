@@ -27,7 +27,11 @@ const ADVICE: [(&str, &str); 4] = [
     ),
     ("missing", "if `highwater status` shows no problem, run `highwater pds announce --resync`"),
     ("ahead", "the account has moved to another server, or a restore was not marked; see docs/pds/backup.md"),
-    ("status-differs", "`throttled` means that the relay's account limit is reached; see docs/pds/monitoring.md"),
+    (
+        "status-differs",
+        "`throttled` means that the relay's account limit is reached, and an account that has moved away is active \
+         only there; see docs/reference/running-a-pds.md",
+    ),
 ];
 
 /// One account at one relay.

@@ -40,7 +40,7 @@ pub enum Check<'a> {
 /// What has happened since startup, which decides what may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Phase {
-    /// Unconfirmed events or a ban were loaded. Unless there is a fault, a subscriber prompts their check.
+    /// Unconfirmed events or a ban were loaded. A subscriber prompts their check.
     Unchecked,
     /// There has been no event and no accepted crawl request.
     Quiet,
@@ -96,7 +96,7 @@ enum Doubt {
     Inherited,
     /// Events from before the startup are unconfirmed, and at most a subscriber has prompted a check.
     Unconfirmed,
-    /// Its cursor may rest, before a change that lookups do not show.
+    /// Its cursor may rest, before events that lookups do not show.
     Unverifiable,
     /// It reports no cursor, but has given another sign of reading since the last checked event.
     Unreported,
@@ -137,7 +137,7 @@ pub struct Health {
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
     phase: Phase,
-    /// Only a subscriber has prompted the checks. It may be a stranger, so they find no fault.
+    /// Only a subscriber has prompted the checks. It may be a stranger, so they begin no fault.
     is_prompted: bool,
     cursor: Cursor,
     wait: Option<Wait>,
@@ -156,7 +156,12 @@ impl Health {
     #[must_use]
     pub fn fault(&self) -> Option<Fault> {
         let banned = (self.verdict == Verdict::Banned).then_some(Fault::Banned);
-        banned.or(self.ahead_at.map(Fault::Ahead)).or(self.verdict.is_unread().then_some(Fault::Unread))
+        banned.or(self.ahead().map(Fault::Ahead)).or(self.verdict.is_unread().then_some(Fault::Unread))
+    }
+
+    /// A cursor that a prompted check found ahead is withheld but kept, because the next writes may pass it.
+    fn ahead(&self) -> Option<u64> {
+        self.ahead_at.filter(|_| !self.is_prompted)
     }
 
     /// Why it is unknown whether a relay without a fault has the latest events, and how to find out. The text follows
@@ -174,7 +179,7 @@ impl Health {
                  `highwater pds announce --force`",
             ),
             Verdict::Unknown(Doubt::Unverifiable) => Some(
-                "has not confirmed a change of an account's identity or status. To find out whether it reads, run \
+                "has not confirmed the latest events. To find out whether it reads, run \
                  `highwater pds announce --force`",
             ),
             Verdict::Unknown(Doubt::Unreported) | Verdict::Asking { .. } => {
@@ -228,10 +233,10 @@ impl Health {
         if self.introduction.lacks_cursor() && self.cursor.seq() > Some(0) {
             self.check_at = Some(local.now);
         }
-        if self.phase != Phase::Unchecked || self.fault().is_some() {
+        if self.phase != Phase::Unchecked || self.ahead_at.is_some() {
             return;
         }
-        // A startup dials no relay. A subscriber may be a stranger, so it neither begins nor ends a fault.
+        // A startup dials no relay. A subscriber may be the relay, which may have caught up.
         if local.subscribed {
             self.is_prompted = true;
             self.check_at = self.check_at.or(Some(local.now + SETTLE_MS));
@@ -288,12 +293,12 @@ impl Health {
             Check::HostNotFound => (None, Some(0)),
             Check::Failed => (None, None),
         };
-        if self.is_prompted && (cursor > Some(local.seq) || status == Some("banned")) {
+        self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
+        if self.is_prompted && (self.ahead_at.is_some() || status == Some("banned")) {
             self.last_check = Response::Offline;
             self.wait = None;
             return self.enter(Verdict::Unknown(Doubt::Unconfirmed), local.now);
         }
-        self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
         self.last_check = match (cursor, status) {
             (None, _) => Response::NoCursor,
             (_, Some("offline")) => Response::Offline,
@@ -301,7 +306,8 @@ impl Health {
         };
         let has_failed = matches!(check, Check::Failed);
         // A relay without cursors has no other way to end a stall.
-        let may_claim = if self.cursor.seq() > Some(0) { self.accepts_claim(local) } else { local.subscribed };
+        let may_claim =
+            if self.cursor.seq() > Some(0) { self.accepts_claim(local) } else { self.may_be_subscribed(local) };
         let is_claimed = may_claim && cursor.is_none() && !has_failed && self.claims_to_read(status);
         let verdict = match cursor {
             Some(cursor) => self.judge_cursor(local.now, cursor),
@@ -318,8 +324,15 @@ impl Health {
     }
 
     fn enter(&mut self, verdict: Verdict, now: u64) {
-        self.verdict =
-            if self.is_prompted && verdict.is_unread() { Verdict::Unknown(Doubt::Unconfirmed) } else { verdict };
+        let has_fault = self.fault().is_some();
+        self.verdict = match verdict {
+            _ if !self.is_prompted => verdict,
+            Verdict::Behind | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unconfirmed) if has_fault => {
+                self.verdict
+            }
+            _ if verdict.is_unread() && !has_fault => Verdict::Unknown(Doubt::Unconfirmed),
+            _ => verdict,
+        };
         if matches!(verdict, Verdict::Current | Verdict::Unknown(Doubt::Unverifiable)) {
             self.wait = None;
         }
@@ -389,7 +402,12 @@ impl Health {
 
     /// A claim proves nothing, so the relay's own report of a stall refutes it, as does a firehose without readers.
     fn accepts_claim(&self, local: Local) -> bool {
-        local.subscribed && !matches!(self.verdict, Verdict::Stalled | Verdict::Lagging)
+        self.may_be_subscribed(local) && !matches!(self.verdict, Verdict::Stalled | Verdict::Lagging)
+    }
+
+    /// The subscriber that prompted a check may be a stranger, so it is no evidence against a fault.
+    fn may_be_subscribed(&self, local: Local) -> bool {
+        local.subscribed && !(self.is_prompted && self.fault().is_some())
     }
 
     /// The cursor, if it has stood behind for so long that a rest must be told from a stall.
@@ -437,7 +455,7 @@ impl Health {
         }
         self.cursor = Cursor::LookedUp(cursor);
         let may_read = self.last_check != Response::Offline && self.verdict != Verdict::Stalled;
-        if !findings.contains(&Finding::Unknown) && (may_read || has_read) {
+        if has_read && !findings.contains(&Finding::Unknown) {
             self.needed = cursor;
             self.enter(Verdict::Current, local.now);
         } else if may_read && self.phase == Phase::Quiet {

@@ -271,8 +271,7 @@ impl World {
         let cursor = self.relay.cursor;
         self.run(10, random);
         if self.is_reported() {
-            let is_stored_fault = self.is_idle && self.health.fault().is_some();
-            assert!(cursor == 0 || is_stored_fault, "seed {}: a relay that reads has a fault", self.seed);
+            assert_eq!(cursor, 0, "seed {}: a relay that reads has a fault", self.seed);
             self.request_crawl();
             self.run(130, random);
         }
@@ -540,7 +539,7 @@ fn relay_without_cursors_gets_few_requests_from_a_busy_pds() {
 
 /// Regression: a minute without a subscriber after a startup was a fault, which a stranger's subscription ended.
 #[test]
-fn subscription_with_a_cursor_neither_begins_nor_ends_a_fault() {
+fn stranger_with_a_cursor_neither_begins_nor_ends_a_fault() {
     use Condition::{Down, GaveUp, Removed, Throttled, Up};
     for (before, seconds, fault) in [(Up, 1, None), (Down, 1, None), (Down, 130, Some(Fault::Unread))] {
         for after in [Up, Throttled, GaveUp, Down, Removed] {
@@ -553,7 +552,9 @@ fn subscription_with_a_cursor_neither_begins_nor_ends_a_fault() {
             for second in 0..400 {
                 world.has_stranger = second > 100;
                 world.run(1, &mut random);
-                assert_eq!(world.health.fault(), fault, "{before:?}, then {after:?}");
+                // A relay that reconnects and catches up ends its own fault, at the first check.
+                let has_recovered = after == Up && second >= 5;
+                assert_eq!(world.health.fault(), fault.filter(|_| !has_recovered), "{before:?}, then {after:?}");
             }
         }
     }

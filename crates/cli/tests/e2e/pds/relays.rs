@@ -456,6 +456,7 @@ fn restart_looks_up_only_the_accounts_after_a_resting_cursor() {
     let lookup = wait_for("a lookup", || relay.requests(1)?.into_iter().find(|request| request.starts_with("repo")));
     assert_eq!((lookup, super::newest(&server)), (format!("repo did={}", account.query()), 6));
     wait_for("a notice of the takedown", || status(&server).ok().contains("pds_relay_unconfirmed").then_some(()));
+    assert!(operate(&server, &["status"])["relays"][0]["message"].to_string().contains("has not confirmed"));
 }
 
 /// Regression: a site that served a page at every path passed for a relay.
@@ -499,4 +500,27 @@ fn relay_that_connects_unasked_hears_of_an_idle_account() {
     relay.respond_with(200, r#"{"status":"active","seq":4}"#);
     read_until(&mut socket, "#identity");
     read_until(&mut socket, &account.did);
+}
+
+/// Regression: after a restart, the problem of a relay that had reconnected and caught up stayed until a write.
+#[test]
+fn relay_that_catches_up_ends_a_stored_problem() {
+    let (folder, relay) = (folder(), Relay::start());
+    relay.respond_with(200, r#"{"status":"banned","seq":1}"#);
+    *relay.crawls_with.lock().expect("intact") = 403;
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    create(&server, &[]);
+    wait_for("the problem", || relay_problem(&server));
+    highwater(["pds", "announce", "--url", &super::base(&server)]).fails(1, &["a relay"]);
+    let message = operate(&server, &["status"])["relays"][0]["message"].to_string();
+    assert!(message.contains("has banned") && message.contains("status 403"), "{message}");
+    server.terminate();
+    server.restart();
+    status(&server).fails(5, &[]);
+    // An active relay would be sent the accounts, and those events would cause a check.
+    relay.respond_with(200, r#"{"status":"idle","seq":3}"#);
+    let _socket = subscribe(&server, "?cursor=1");
+    wait_for("its end", || relay_problem(&server).is_none().then_some(()));
+    assert_eq!(super::newest(&server), 3);
 }

@@ -539,6 +539,11 @@ impl Announcer for Relays {
             let mut state = relay.lock_state();
             let stored_accounts = state.health.introduction().counted_accounts();
             let failure = state.outcome.as_ref().and_then(|last| last.message.clone());
+            let notice = state.health.notice().filter(|_| rehearsal::check().is_ok()).map(str::to_owned);
+            let problem = match (fault, failure) {
+                (Some(fault), Some(failure)) => Some(format!("{fault}. Last crawl request: {failure}")),
+                (fault, failure) => fault.or(failure),
+            };
             pds_status::Relay {
                 url: relay.url.clone(),
                 status: state.report.status.clone(),
@@ -547,7 +552,7 @@ impl Announcer for Relays {
                 checked_ms: state.checked_ms,
                 asked_ms: state.accepted_ms,
                 outcome: state.outcome.as_ref().map(|last| last.outcome.to_owned()),
-                message: failure.or(fault).or(state.unreachable.clone()).or(absent),
+                message: problem.or(state.unreachable.clone()).or(absent).or(notice),
             }
         };
         json!(Vec::from_iter(self.relays.iter().map(describe)))

@@ -2,6 +2,9 @@
 
 use thiserror::Error;
 
+const NO_SUBSCRIBER: &str = "The firehose has no subscriber. Check that WebSocket connections reach this PDS at its \
+                             public URL, and run `highwater pds announce --force`";
+
 /// Why a relay misses this server's events. The text follows the relay's name.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -29,14 +32,17 @@ impl Fault {
                  run `highwater pds announce`. For a cluster, see docs/operations/problems.md"
             ),
             Self::Banned => "Ask its operator to lift the ban, and run `highwater pds announce --force`".to_owned(),
+            // A relay at its limit may have been disconnected as a slow reader, so either cause may apply.
+            Self::Unread if events >= limit && !subscribed => format!(
+                "{NO_SUBSCRIBER}. This PDS has also sent about {events} events in an hour, and a relay's hourly limit \
+                 is about {limit}"
+            ),
             Self::Unread if events >= limit => format!(
                 "This PDS has sent about {events} events in an hour, and a relay's hourly limit is about {limit}. \
                  It continues as the hour passes. Find the busiest account with `highwater pds status`, or ask the \
                  relay's operator for a higher limit"
             ),
-            Self::Unread if !subscribed => "The firehose has no subscriber. Check that WebSocket connections reach \
-                 this PDS at its public URL, and run `highwater pds announce --force`"
-                .to_owned(),
+            Self::Unread if !subscribed => NO_SUBSCRIBER.to_owned(),
             Self::Unread => "It may be new, disconnected, or slowed by a limit that earlier hours have used up. Run \
                  `highwater pds announce --force`, and see which accounts are affected with `highwater pds check-relay`"
                 .to_owned(),

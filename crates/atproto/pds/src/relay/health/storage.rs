@@ -56,7 +56,7 @@ impl Health {
     /// A cursor that was ahead, if it must still be stored. Once the sequence has passed it, no check finds it ahead.
     #[must_use]
     pub fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
-        let cursor = self.ahead_at.filter(|cursor| Some(*cursor) > stored_ahead(state, url))?;
+        let cursor = self.ahead().filter(|cursor| Some(*cursor) > stored_ahead(state, url))?;
         Some(ServerValue { name: ahead_name(url), bytes: cursor.to_string().into(), expires: None })
     }
 

@@ -123,9 +123,13 @@ fn problems_in_the_earlier_format_outlast_an_upgrade() {
 
 #[test]
 fn advice_names_the_cause_from_the_counts() {
-    for (subscribed, events, cause) in
-        [(true, 2_600, "hourly limit is about 2600"), (false, 9, "no subscriber"), (true, 9, "check-relay")]
-    {
+    for (subscribed, events, cause) in [
+        (true, 2_600, "hourly limit is about 2600"),
+        (false, 9, "no subscriber"),
+        (false, 2_600, "no subscriber"),
+        (false, 2_600, "hourly limit"),
+        (true, 9, "check-relay"),
+    ] {
         let advice = Fault::Unread.advice("/data", subscribed, events, 100);
         assert!(advice.contains(cause), "{advice}");
     }
@@ -367,4 +371,44 @@ fn relay_without_cursors_recovers_once_it_knows_the_host() {
     }
     assert_eq!(health.fault(), Some(Fault::Unread));
     assert_eq!(check(&mut health, 120, "active", None), None);
+}
+
+/// Regression: a relay that stalled before events that change no revision was healthy after a restart.
+#[test]
+fn lookups_without_a_commit_confirm_nothing() {
+    let mut health = restart(&Health::default());
+    check(&mut health, 0, "active", Some(8));
+    health.looked_up(at(30), 8, &[Finding::Unneeded]);
+    assert_eq!(check(&mut health, 90, "active", Some(8)), None);
+    assert!(health.notice().is_some());
+}
+
+/// Regression: the cursor was forgotten, so the relay was healthy once writes had passed it.
+#[test]
+fn cursor_ahead_in_a_prompted_check_is_a_fault_from_the_first_write() {
+    let mut health = restart(&Health::default());
+    health.tick(at(0), 10);
+    assert_eq!((check(&mut health, 5, "idle", Some(12)), restart(&health).fault()), (None, None));
+    health.tick(Local { seq: 14, ..at(9) }, 14);
+    assert_eq!([health.fault(), restart(&health).fault()], [Some(Fault::Ahead(12)); 2]);
+}
+
+#[test]
+fn prompted_check_ends_a_stored_fault_only_on_proof() {
+    for (status, seq) in [("banned", Some(4)), ("active", Some(4)), ("offline", None)] {
+        for (later, cursor) in [("active", None), ("active", Some(4)), ("banned", Some(4))] {
+            let mut health = Health::default();
+            for second in [0, 60] {
+                check(&mut health, second, status, seq);
+            }
+            let mut health = restart(&health);
+            health.tick(at(0), 10);
+            for second in [5, 65, 125] {
+                assert!(health.is_check_due(second * 1_000));
+                assert!(check(&mut health, second, later, cursor).is_some(), "{status}, then {later} {cursor:?}");
+                assert!(!health.needs_crawl_check(at(second)) && !health.take_probe(second * 1_000));
+            }
+            assert_eq!(check(&mut health, 185, "active", Some(10)), None);
+        }
+    }
 }

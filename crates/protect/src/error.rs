@@ -38,7 +38,7 @@ pub enum Error {
     #[error("fenced: another machine has started on this directory's URL")]
     TakenOver,
     /// The directory itself is gone.
-    #[error("file_replaced: {} was deleted or replaced. The next start restores it", .0.display())]
+    #[error("file_replaced: {} was deleted or replaced. The next start restores it if it is missing. To keep a directory that has taken its place, start once with --adopt", .0.display())]
     DirectoryReplaced(PathBuf),
     /// A file system within the directory has come or gone.
     #[error("file_replaced: {} was mounted or unmounted. Its stored files stay. Start again once it is mounted, or --exclude it", .0.display())]

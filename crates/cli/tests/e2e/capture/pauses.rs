@@ -17,6 +17,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 const FILE: &str = "data/a.db";
+const CREATE_BLOBS: &str = "CREATE TABLE u AS WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 100) \
+    SELECT zeroblob(3000) AS b FROM c";
+const NO_JOURNAL: &str = "PRAGMA journal_mode = MEMORY; PRAGMA cache_size = 2";
 /// Reading it takes far longer than a commit.
 const FILLER: &str = "CREATE TABLE filler AS SELECT zeroblob(30000000)";
 /// A transaction that outgrows its cache, and leaves a file whose structure is intact.
@@ -120,18 +123,18 @@ fn new_database_that_stays_locked_is_captured() {
         open.execute_batch(&format!("{}; DROP TABLE u; VACUUM", insert(2))).unwrap();
         confirm(&gated);
         assert_eq!(place.restored("URL/a.db"), "1,2", "{vfs}");
+        wait_for("the verdict", || (place.run("status data --check").status == 0).then_some(()));
     }
 }
 
 /// Protects `target`, and opens a database that [`SPILL`] can change, in the journal mode `MEMORY`.
 fn open_without_a_journal(place: &Place, target: &str, vfs: &str) -> (Gated, Connection) {
     create(place, FILE, 1);
-    let rows = "WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 100) SELECT zeroblob(3000) AS b FROM c";
-    stock_write(&place.path(FILE), &format!("CREATE TABLE u AS {rows}"));
+    stock_write(&place.path(FILE), CREATE_BLOBS);
     let gated = place.gated(&format!("URL {target}"));
     confirm(&gated);
     let open = Connection::open_with_flags_and_vfs(place.path(FILE), OpenFlags::default(), vfs).expect("a database");
-    open.execute_batch("PRAGMA journal_mode = MEMORY; PRAGMA cache_size = 2").expect("settings");
+    open.execute_batch(NO_JOURNAL).expect("settings");
     (gated, open)
 }
 
@@ -223,5 +226,22 @@ fn hot_journal_that_arrives_after_its_database_is_applied() {
         if is_renamed { fs::rename(crashed, arrived) } else { fs::copy(crashed, arrived).map(drop) }.unwrap();
         confirm(&gated);
         assert_eq!(place.restored("URL/b.db"), "1", "renamed: {is_renamed}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_that_is_found_in_a_transaction_without_a_journal_is_not_called_protected() {
+    for (end, rows) in [("ROLLBACK", "1"), ("COMMIT", "7")] {
+        let place = Place::new(Kind::Folder);
+        let gated = place.gated("URL data/");
+        let open = Connection::open(place.path(FILE)).unwrap();
+        unseen(&gated, || open.execute_batch(&format!("{CREATE}; {CREATE_BLOBS}; {NO_JOURNAL}; {SPILL}")).unwrap());
+        confirm(&gated);
+        place.run("status data --check").fails(5, &["exclusive_lock"]);
+        open.execute_batch(end).unwrap();
+        confirm(&gated);
+        assert_eq!(place.restored("URL/a.db"), rows);
+        wait_for("the verdict", || (place.run("status data --check").status == 0).then_some(()));
     }
 }

@@ -421,6 +421,7 @@ impl Capture {
         let name = context.source.database.strip_prefix(context.root()?).ok()?;
         let pattern = advice::quoted(format!("/{}", name.display()));
         let is_stored = self.first_lsn == 0
+            && context.predecessor().is_none()
             && !self.shared.source().is_some_and(|source| source.reader().was_used)
             && !context.leaves_alone();
         is_stored.then(|| format!(". If it is only a copy, --exclude {pattern} avoids that"))
@@ -461,7 +462,9 @@ impl Capture {
 
     /// Has it capture its last commits now, unless it sleeps. [`Self::finish`] must follow.
     pub fn begin_finish(&self) {
-        lock(&self.shared.queue).step(Input::Finish);
+        let mut queue = lock(&self.shared.queue);
+        queue.finish_by = queue.finish_by.or(Instant::now().checked_add(self.context.options.timeout));
+        queue.step(Input::Finish);
         self.shared.work.notify_one();
     }
 

@@ -207,11 +207,12 @@ impl Monitor {
     }
 
     pub fn check_kept_lock(&mut self, context: &Context, source: &Source) {
-        if !source.has_kept_dot_lock() {
+        if !source.has_kept_dot_lock() && !source.is_under_accepted_lock() {
             self.kept_lock = None;
         } else if self.kept_lock.is_none() {
-            let text = "its writer keeps its .lock and has no journal, so what is replicated can hold part of a \
-                transaction. Turn off exclusive locking, or use a journal mode other than MEMORY and OFF";
+            let text = "its writer keeps its lock and has no journal, so what is replicated can hold part of a \
+                transaction. If that outlasts its next commit, turn off exclusive locking, or use a journal mode other \
+                than MEMORY and OFF";
             context.notice(&self.kept_lock.insert(Condition::coded(Code::ExclusiveLock, text)).message);
         }
     }

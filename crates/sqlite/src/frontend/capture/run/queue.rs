@@ -36,6 +36,8 @@ pub(crate) struct Queue {
     pub generation: u64,
     /// When the gate first relayed a response, or when a program without a gate is assumed to be up.
     pub responded_at: Option<Instant>,
+    /// When the end stops waiting for an outage.
+    pub finish_by: Option<Instant>,
     /// A response, or a change of the files beside it, has waited for its commits.
     pub has_issued_ticket: bool,
     /// Why capture has paused or stopped, or a warning.
@@ -67,6 +69,7 @@ impl Shared {
             spans: Vec::new(),
             generation: 0,
             responded_at: None,
+            finish_by: None,
             has_issued_ticket: false,
             condition: None,
             worker_wakes_at_ms: 0,

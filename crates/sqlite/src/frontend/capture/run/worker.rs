@@ -228,6 +228,10 @@ impl Worker {
         if queue.machine.is_stopped() {
             return Err(error);
         }
+        // The last attempt must not wait out the same outage a second time.
+        if let (Class::Outage, Some(deadline)) = (error.class(), queue.finish_by) {
+            self.context.options.timeout = deadline.saturating_duration_since(Instant::now());
+        }
         if let Some(source) = &self.source
             && std::mem::take(&mut source.reader().has_stalled)
         {

@@ -134,8 +134,15 @@ impl Comparison<'_> {
     fn round(&mut self) -> Result<Round, ReadError> {
         // Before the poll, which then has every write that was made under that lock.
         let has_kept_dot_lock = self.source.has_kept_dot_lock();
+        let is_under_accepted_lock = self.source.is_under_accepted_lock();
         let mut reader = self.source.poll(Depth::Thorough)?;
         let mut changes = reader.state.cut();
+        if reader.has_accepted_lock && !is_under_accepted_lock {
+            // A rollback changes pages that were logged, without raising the change counter.
+            reader.has_accepted_lock = false;
+            reader.stray_writer = StrayWriter::Done;
+            changes.has_miss = true;
+        }
         if reader.kept_dot_lock.is_some() {
             // The lock's holder commits without raising the change counter.
             changes.has_miss = true;

@@ -111,14 +111,6 @@ impl Source {
         reader.unlogged.stray.max(reader.state.changes().stray) == Stray::WhileOpen
     }
 
-    /// Takes a lock under which nothing has been written to be an idle one, as in exclusive locking mode.
-    pub fn trust_lock_if_unwritten(&self) {
-        let mut reader = self.reader();
-        if !reader.has_seen_write {
-            reader.has_unjournaled_write = false;
-        }
-    }
-
     /// Records that the file has stopped being a database.
     pub fn note_emptied(&self) {
         let was_open = self.was_written_while_open();

@@ -89,6 +89,8 @@ pub(crate) struct Reader {
     pub(super) stray_writer: StrayWriter,
     /// A `.lock` that its holder does not release between its transactions.
     pub(super) kept_dot_lock: Option<Identity>,
+    /// The first state was read under a lock that may have been a transaction's.
+    pub(super) has_accepted_lock: bool,
     /// How often a descriptor that could write the database was closed.
     pub database_closes: u64,
     /// The database file has been written since the reader began.
@@ -132,6 +134,7 @@ impl Reader {
             has_unjournaled_write: true,
             stray_writer: StrayWriter::None,
             kept_dot_lock: None,
+            has_accepted_lock: false,
             database_closes: 0,
             has_seen_write: false,
             has_stalled: false,

@@ -44,6 +44,21 @@ impl<'a> LockProbe<'a> {
 }
 
 impl Source {
+    /// Stops waiting for a lock under which nothing has been written. It may be idle, as in exclusive locking mode.
+    pub fn accept_unwritten_lock(&self) {
+        let mut reader = self.reader();
+        if !reader.has_seen_write {
+            reader.has_unjournaled_write = false;
+            reader.has_accepted_lock = true;
+        }
+    }
+
+    /// Whether that lock is still held without a log. Its transaction may have written pages before the file was found.
+    pub fn is_under_accepted_lock(&self) -> bool {
+        let reader = self.reader();
+        reader.has_accepted_lock && reader.wal.is_none() && LockProbe::of(self, &reader).is_locked().unwrap_or(true)
+    }
+
     /// Stops waiting for a `.lock` that has outlasted a comparison, if its holder has committed. A driver in exclusive
     /// locking mode keeps it for good. Returns whether it did.
     pub(super) fn accept_kept_dot_lock(&self, found_at_start: Option<Identity>) -> bool {

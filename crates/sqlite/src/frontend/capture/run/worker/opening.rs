@@ -30,7 +30,7 @@ impl Worker {
         if let (Err(error), Some(source)) = (&mirror, &self.source)
             && error.kind() == Code::ExclusiveLock
         {
-            source.trust_lock_if_unwritten();
+            source.accept_unwritten_lock();
         }
         let mirror = mirror?;
         let responded_at = lock(&self.shared.queue).responded_at;

@@ -322,7 +322,7 @@ codes! {
         "Retry if the source exists.";
     CommitNotFound "COMMIT_NOT_FOUND" 404 None, "",
         "The database has no such commit, or retention has removed it.",
-        "Choose a commit from `highwater db history`.";
+        "Choose a commit from `highwater db history URL`.";
     DatabaseUnreadable "DATABASE_UNREADABLE" 409 None, "",
         "The database's stream or snapshot is malformed, or its snapshot cannot be shared with a branch.",
         "Run `highwater db snapshot` on the database, and retry.";

@@ -75,6 +75,9 @@ pub(super) fn retention(
     let subject = resolve(operand, Prefer::Path, nodes)?;
     if subject.is_directory && window.is_some() && !subject.members.is_empty() {
         eprintln!("highwater: this covers the databases that exist now; `protect --retention` also covers later ones");
+        if subject.has_files {
+            eprintln!("highwater: the other files take the longest of these windows once `protect` is running");
+        }
     }
     let Some(path) = &subject.path else {
         return remote::retention(&without_old_names(subject, nodes)?, window, yes, nodes, json);

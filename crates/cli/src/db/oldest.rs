@@ -17,8 +17,8 @@ pub(super) fn explain(error: anyhow::Error, url: &str, at: Option<Millis>, nodes
         return error;
     };
     let [first, whole] = [oldest.first, oldest.whole].map(|time| times::show(Some(time)).unwrap_or_default());
-    let later = if first == whole { String::new() } else { format!(". More was stored within a minute, by {whole}") };
-    exit::with_advice(&error, &format!("The oldest time that can be restored is {first}{later}"))
+    let part = if first == whole { String::new() } else { format!("Only a part was stored at {first}. ") };
+    exit::with_advice(&error, &format!("{part}The oldest time that can be restored whole is {whole}"))
 }
 
 struct Oldest {

@@ -79,6 +79,9 @@ impl Drop for Progress {
 /// The average rate and the time left. Uploads end in bursts, so a recent rate would swing widely.
 fn describe_pace(first: Sample, now: Sample, total: u64) -> String {
     let (time, done) = (now.at - first.at, now.done - first.done);
+    if time >= RATE_TIME_MIN && done == 0 && now.sent.is_some() {
+        return ", not counting the parts that are on their way".to_owned();
+    }
     if time < RATE_TIME_MIN || done == 0 {
         return String::new();
     }

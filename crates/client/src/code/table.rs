@@ -230,7 +230,7 @@ codes! {
         "Correct the path or the URL, or bring the database as the message says.";
     Retained "retained" Missing Failed
         "Retention has removed the requested commit or time."
-        "Choose a point that `highwater db history` shows.";
+        "Choose a point that `highwater db history URL` shows.";
 
     Damaged "damaged" Damage Failed
         "Stored data is missing or corrupt. Under `protect`, the gate may hold."

@@ -84,6 +84,8 @@ fn warn_of_shell_syntax(pattern: &str, directory: &Path) {
     }
     if pattern.split_once('{').and_then(|(_, rest)| rest.split_once('}')).is_some_and(|(list, _)| list.contains(',')) {
         log!("warning: {} matches its braces literally. Give one --exclude for each alternative", flag(pattern));
+    } else if (pattern.contains(',') || pattern.trim() != pattern) && !directory.join(pattern).exists() {
+        log!("warning: {} matches its commas and spaces literally. Give one --exclude for each pattern", flag(pattern));
     }
 }
 

@@ -264,7 +264,8 @@ impl Rollback {
 
     /// Unlike a push, it gives up when it is blocked, because the scratch copy cannot be pushed later.
     fn send(&self, engine: &Arc<Engine>, commit: u64, progress: RollbackProgress<'_>) -> Result<(), RepairError> {
-        const UNCONFIRMED: &str = "The rollback is not confirmed; see `highwater db history`, or run the command again";
+        const UNCONFIRMED: &str =
+            "The rollback is not confirmed; see `highwater db history URL`, or run the command again";
         let unconfirmed = |code: Code, why: &str| RepairError::refused(code, format!("{why}. {UNCONFIRMED}"));
         let start = engine.progress();
         let options = ConnectOptions { client: (self.client)(), nodes: self.nodes.clone() };

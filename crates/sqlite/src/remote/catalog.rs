@@ -231,7 +231,7 @@ impl Stored<'_> {
         images.retain(|image| image.fits(until));
         if images.is_empty() && self.retained > Offset(0) {
             return Err(not_found(
-                "retention has removed that commit; `highwater db history` shows what is left".into(),
+                "retention has removed that commit; `highwater db history URL` shows what is left".into(),
             ));
         }
         Ok(images)
@@ -419,10 +419,12 @@ fn record_header(bytes: &[u8]) -> Option<record::Header> {
 /// Why a reader that stopped at a time may not have found the last commit made by then.
 pub(crate) fn time_fault(reader: &StreamReader) -> Option<&'static str> {
     if reader.boundary().time.is_none() {
-        Some("no commit is known to be that old; `highwater db history` lists the times, and the numbers for --commit")
+        Some(
+            "no commit is known to be that old; `highwater db history URL` lists the times, and the numbers for --commit",
+        )
     } else if reader.stopped_at() > Some(Millis(wall().0 + CLOCK_SKEW_MS_MAX)) {
         Some(
-            "a commit is dated in the future, so a clock is or was wrong; choose from `highwater db history` and use --commit",
+            "a commit is dated in the future, so a clock is or was wrong; choose from `highwater db history URL` and use --commit",
         )
     } else {
         None

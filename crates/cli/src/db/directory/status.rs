@@ -86,6 +86,9 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
             "uncovered": Vec::from_iter(uncovered.iter().take(ENTRIES_MAX).map(entry)),
             "uncovered_count": uncovered.len(),
         }))?;
+    } else if inventory.files.as_ref().is_some_and(|files| files.starting) {
+        // Its counts would look like a loss.
+        println!("{}", reason.as_deref().unwrap_or_default());
     } else {
         let has_others = uncovered.iter().any(|(_, reason)| reason.is_gap() || *reason == Uncovered::NotNamed);
         let protected =

@@ -78,7 +78,7 @@ impl<'a> Plan<'a> {
         }
         if plan.steps.is_empty() && plan.files.is_none() {
             let text = format!(
-                "not_found: no database of {} had a commit by that time; see `highwater db history`",
+                "not_found: no database of {} had a commit by that time; see `highwater db history URL`",
                 subject.url
             );
             return Err(exit::with(exit::Status::NotFound, text));
@@ -135,11 +135,11 @@ impl<'a> Plan<'a> {
         }
         for Member { name, url, .. } in &self.created_later {
             if self.files.is_some() {
-                eprintln!("  {name} was created later, and counts as deleted");
+                eprintln!("  {name} was first stored later, and counts as deleted");
                 continue;
             }
             eprintln!(
-                "  {name} was created later, and stays; `highwater db delete {}{}` deletes it",
+                "  {name} was first stored later, and stays; `highwater db delete {}{}` deletes it",
                 quoted(url),
                 key_flag(url)
             );

@@ -82,7 +82,9 @@ fn rollback_of_a_directory_resumes_and_can_be_undone() {
             stock_write(&place.path("data").join(name), sql);
         }
         assert_eq!(line(&respond(&gated)).unwrap(), "saved\n");
-        place.run(&format!("db rollback URL --at {good}")).fails(1, &["a.db goes from", "later.db was created later"]);
+        place
+            .run(&format!("db rollback URL --at {good}"))
+            .fails(1, &["a.db goes from", "later.db was first stored later"]);
 
         place.run("db rollback URL --at 2020-01-01 --yes").fails(3, &["had a commit by that time"]);
 

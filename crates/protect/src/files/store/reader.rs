@@ -243,7 +243,7 @@ impl Store {
                     return Ok(Some(past));
                 }
                 let text = format!(
-                    "{} no longer has the files of that time; `highwater db history` shows what it has",
+                    "{} no longer has the files of that time; `highwater db history URL` shows what it has",
                     self.url()
                 );
                 return Err(Error::Capture(Condition::coded(Code::Retained, text)));

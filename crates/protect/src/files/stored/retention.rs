@@ -22,6 +22,8 @@ pub fn set_retention_in(root: &Path, window: Retention, options: &Options) -> Re
         return Ok(Some(Request::Retention.file(root)));
     }
     let mut folder = Folder::open(root, options.timeout)?;
+    // Opening has removed the last run's status, whose counts and losses still hold.
+    folder.publish(status.clone());
     let not_last = || {
         let advice = "Run this where `protect` is running, or start that with --retention";
         Error::Other(format!("{} is not known to be the directory that wrote last. {advice}", root.display()))

@@ -134,7 +134,7 @@ pub enum StreamError {
     },
     /// Retention removed the start of the stream, so reading must begin from a snapshot.
     #[error(
-        "retained: retention has removed that part of {url}, which starts at offset {retained}; `highwater db history` \
+        "retained: retention has removed that part of {url}, which starts at offset {retained}; `highwater db history URL` \
          shows what can be restored"
     )]
     Retained {

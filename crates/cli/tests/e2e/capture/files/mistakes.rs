@@ -85,6 +85,7 @@ fn the_retention_of_files_is_set_without_a_database() {
     write(&place, "data/a", "unsent");
     assert!(place.run("db retention data 7d").ok().contains("7 days"));
     assert_eq!(days(), Some(7));
+    assert_eq!(place.run("status data --json").json()["files"]["paths"], 1);
 
     let running = place.sidecar("URL data/");
     assert_eq!(read(&place, "data/a").unwrap(), "unsent");

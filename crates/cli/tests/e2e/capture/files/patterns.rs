@@ -137,6 +137,9 @@ fn syntax_that_only_the_shell_knows_gets_a_warning() {
     place
         .run("protect --quiet URL data/ --exclude '*/' --exclude '*.{env,pem}' -- true")
         .fails(0, &["everything in", "braces"]);
+    for pattern in [".env,*.pem", ".env ", ".env\r"] {
+        place.run(&format!("protect --quiet URL data/ --exclude '{pattern}' -- true")).fails(0, &["literally"]);
+    }
 }
 
 #[test]

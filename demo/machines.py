@@ -134,7 +134,7 @@ class Machine(Processes):
 
 def balancer_command(name: str, folder: Path, port: int, machines: list[Machine], hurried: bool) -> list[object]:
     """Runs the manual's configuration, with other addresses and, if `hurried`, shorter timeouts."""
-    text = (ROOT / "docs/databases/replicas.md").read_text().split(f"```{name}\n")[1].split("```")[0]
+    text = (ROOT / "docs/reference/databases.md").read_text().split(f"```{name}\n")[1].split("```")[0]
     text = text.replace("*:80", f"127.0.0.1:{port}")
     if hurried:
         text = text.replace("=5s", "=1s").replace(" 30s", " 6s").replace("fall 6", "fall 2")

@@ -40,6 +40,15 @@ pub(super) fn cluster_marker(writer: Writer) -> String {
     format!("{}-cluster", writer.line.marker(writer.history))
 }
 
+pub(super) fn directory_prefix(writer: Writer) -> String {
+    format!("{}-directory-", writer.line.marker(writer.history))
+}
+
+/// The name of the marker which says that a line was written from the data directory with this identity.
+pub(super) fn directory_marker(writer: Writer, directory: u64) -> String {
+    format!("{}{directory:016x}", directory_prefix(writer))
+}
+
 /// The name of the marker by which a takeover forbids continuing an ended line. A later point makes it void.
 pub(super) fn takeover_marker(head: &Point) -> String {
     format!("{}-replaced-{}", head.run.line.marker(head.run.history), head.number)

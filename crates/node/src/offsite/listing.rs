@@ -48,6 +48,11 @@ impl Listing {
         self.markers.contains(name)
     }
 
+    pub fn has_directory_of(&self, writer: Writer) -> bool {
+        let prefix = line::directory_prefix(writer);
+        self.markers.iter().any(|name| name.starts_with(&prefix))
+    }
+
     pub fn has_points_of(&self, writer: Writer) -> bool {
         self.points.iter().any(|point| point.writer() == writer)
     }

@@ -5,7 +5,7 @@ use crate::api::Unavailable;
 use crate::api::backup::Files;
 use crate::api::offsite::{OffsiteStatus, Position};
 use crate::data_dir::member::Member;
-use crate::data_dir::move_marker;
+use crate::data_dir::{cluster_file, move_marker};
 use crate::handle::Handle;
 use crate::handle::forward::{Request, Retry};
 use crate::shard::{Export, ShardCore};
@@ -15,6 +15,7 @@ use highwater_base::Millis;
 use highwater_cluster::PartitionId;
 use highwater_cluster::topology::Topology;
 use highwater_cluster::version::V8;
+use highwater_disk::OpenMode;
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
@@ -119,6 +120,12 @@ impl Source for Live {
         let data = &self.handle.shared.data;
         let data = data.canonicalize().unwrap_or_else(|_| data.clone());
         Some(format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), data.display()))
+    }
+
+    fn directory(&self) -> Option<u64> {
+        // Each start replaces the identity file, but not the cluster file.
+        let path = self.handle.shared.data.join(cluster_file::NAME);
+        self.handle.shared.disk.open(&path, OpenMode::Read).ok()?.identity().ok()?
     }
 
     fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {

@@ -1,11 +1,12 @@
 //! Finds the line that a single server comes from, if it runs on a host that no record names, as a container does after
-//! each deploy. Its logs, and the host markers of an earlier release, are the only evidence then.
+//! each deploy. A line's markers name its data directory, and the logs tell that directory from a disk clone.
 
 use super::bucket::Bucket;
 use super::choice::owner_record;
 use super::comparison::{Writes, compare, is_ahead};
 use super::error::Error;
 use super::hosts;
+use super::line;
 use super::listing::Listing;
 use super::point::Point;
 use super::record::Reason;
@@ -30,37 +31,28 @@ pub(super) fn find_left_out_line(
     Ok(None)
 }
 
-/// The head of an earlier owner's line, if the server has all of that and none of any later owner's.
+/// The head of the last owner's line that was written from the server's data directory, if the server has all of that.
 ///
-/// The successor may have been a copy, so the server has as good a claim. One that has a later owner's first writes is
-/// only an older copy of it.
-pub(super) fn find_forked_line(
+/// A later owner then ran on a copy of the directory, so the server has as good a claim. A snapshot from before a deploy
+/// has none: it is another directory, or a disk clone of the one that went on to write a later line.
+pub(super) fn find_line_of_directory(
     bucket: &Bucket,
     listing: &Listing,
     heads: &[Point],
     source: &mut dyn Source,
 ) -> Result<Option<Point>, Error> {
-    let mut owners = Vec::from_iter(heads.iter().filter(|head| head.record.is_some() && !head.is_second()));
-    owners.sort_by_key(|head| head.record);
-    for (&head, successor) in owners.iter().zip(owners.iter().skip(1)).rev() {
-        let mut points = Vec::from_iter(listing.points.iter().filter(|point| point.writer() == successor.writer()));
-        points.sort_by_key(|point| point.order());
-        // A line's first point may hold only the entries of a start, which are the same on any copy.
-        let first_with_writes = points.get(1).unwrap_or(successor);
-        if compare(bucket, first_with_writes, source)? != Writes::Lacking {
-            return Ok(None);
-        }
-        if compare(bucket, head, source)? == Writes::All {
-            return Ok(Some(*head));
-        }
-    }
-    Ok(None)
+    let Some(directory) = source.directory() else { return Ok(None) };
+    let is_own =
+        |head: &&Point| !head.is_second() && listing.has_marker(&line::directory_marker(head.writer(), directory));
+    let Some(head) = heads.iter().filter(is_own).max_by_key(|head| head.record) else { return Ok(None) };
+    Ok((compare(bucket, head, source)? == Writes::All).then_some(*head))
 }
 
 /// The head of the first owner's line, if the server wrote to that before another host did. `host` is the hash of its own.
 ///
 /// A release without records kept all hosts in one line, and the first record names only the last, which may have been
-/// a copy. The others have the claim of any earlier owner: on their own host, or as in [`find_forked_line`].
+/// a copy. The others have the claim of any earlier owner on their own host. Until an owner has recorded its directory,
+/// so has a server with every write before a change of host and none after it.
 pub(super) fn find_line_before_upgrade(
     bucket: &Bucket,
     listing: &Listing,
@@ -77,9 +69,13 @@ pub(super) fn find_line_before_upgrade(
     if host.is_some_and(|host| hosts::contains(names.clone(), host)) {
         return Ok(Some(head));
     }
+    if heads.iter().any(|head| !head.is_second() && listing.has_directory_of(head.writer())) {
+        return Ok(None);
+    }
     let mut points = Vec::from_iter(listing.points.iter().filter(|point| point.writer() == head.writer()));
     points.sort_by_key(|point| point.order());
     for arrival in hosts::changes(names).iter().rev() {
+        // A host's first point may hold only the entries of a start, which are the same on any copy.
         let first_with_writes = points.iter().filter(|point| point.run.after >= arrival.after).take(2).last();
         if let Some(point) = first_with_writes
             && compare(bucket, point, source)? != Writes::Lacking

@@ -11,7 +11,7 @@ use super::error::Error;
 use super::hosts;
 use super::line;
 use super::listing::Listing;
-use super::origin::{find_forked_line, find_left_out_line, find_line_before_upgrade};
+use super::origin::{find_left_out_line, find_line_before_upgrade, find_line_of_directory};
 use super::point::{Kind, Point, Run};
 use super::record::{Reason, Record};
 use super::source::{Source, salt};
@@ -107,7 +107,7 @@ pub(super) fn settle(
         }
     }
     if continued.is_empty() && is_on_new_host {
-        continued.extend(unless_overdue(find_forked_line(bucket, listing, &heads, source))?);
+        continued.extend(unless_overdue(find_line_of_directory(bucket, listing, &heads, source))?);
     }
     if !continued.is_empty() {
         return record_move(bucket, listing, &heads, home, continued, source);

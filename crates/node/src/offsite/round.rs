@@ -3,6 +3,7 @@
 use super::bucket::{Bucket, POINTS};
 use super::drafts;
 use super::error::Error;
+use super::line;
 use super::manifest::{Files, Manifest, PackId, Part, Range};
 use super::ownership::{self, Occasion, Start};
 use super::packer::{Packer, Sizes};
@@ -223,9 +224,11 @@ impl Rounds {
             listing = self.bucket.listing()?;
         }
         let is_cluster = !source.peer_addresses().is_empty();
-        let corrections = ownership::corrections(&listing, &self.run, self.point, is_cluster);
-        if !corrections.is_empty() {
-            self.bucket.put_markers(POINTS, corrections)?;
+        let mut markers = ownership::corrections(&listing, &self.run, self.point, is_cluster);
+        let directory = source.directory().map(|directory| line::directory_marker(self.run.writer(), directory));
+        markers.extend(directory.filter(|marker| !listing.has_marker(marker)));
+        if !markers.is_empty() {
+            self.bucket.put_markers(POINTS, markers)?;
             listing = self.bucket.listing()?;
         }
         let is_listed = |own: Point| listing.points.iter().any(|point| Point { record: own.record, ..*point } == own);

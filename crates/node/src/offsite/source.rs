@@ -48,6 +48,12 @@ pub trait Source {
         None
     }
 
+    /// The identity of the data directory. A new host, a new path and a disk clone keep it, and a copy of the files does not.
+    #[doc(hidden)]
+    fn directory(&self) -> Option<u64> {
+        None
+    }
+
     /// A position that covers every write acknowledged before the call.
     /// # Errors
     /// The partition does not serve.

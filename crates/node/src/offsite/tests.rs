@@ -363,6 +363,17 @@ fn restore_follows_the_record_unless_it_is_disputed() {
     assert!(ownership::corrections(&listing_of(&names), &original.run, Some(original), true).is_empty());
 }
 
+/// One data directory has run on two hosts, and the points of the first have expired.
+#[test]
+fn directory_marker_lasts_as_long_as_its_line() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-3.txt").lines());
+    let listing = listing_of(&names);
+    let owner = choose(&listing.points, None).unwrap().writer();
+    assert_eq!(line::directory_marker(owner, 0xd1), names[4]);
+    assert!(listing.has_directory_of(owner));
+    assert_eq!(listing.unused_markers(owner), [names[1], names[2], names[0]]);
+}
+
 #[test]
 fn restore_to_an_earlier_time_names_a_line_that_has_ended_since() {
     let mut names = Vec::from_iter(include_str!("../../golden/offsite-owners-2.txt").lines().take(10));

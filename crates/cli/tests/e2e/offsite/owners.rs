@@ -94,6 +94,46 @@ fn original_on_a_new_host_is_not_left_out_in_favor_of_its_copy() {
     wait_until_shared(&production, true);
 }
 
+/// Regression: the snapshot passed for an original that returns, and a restore returned its data.
+#[test]
+fn snapshot_from_before_a_deploy_is_a_second_writer() {
+    // The first of the two deploys, or the second, may also be the upgrade from a release without records.
+    for unrecorded_hosts in 0..=2 {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let mut production = bucket.server(folder.path(), "100ms");
+        append_and_wait(&base(&production), "old ");
+        production.terminate();
+        let mut staging = staging_for(&production, &bucket);
+        copy_folder(&production.data, &staging.data);
+        let mut markers = Vec::new();
+        for (host, note) in [(1, "real"), (2, " too")] {
+            if host <= unrecorded_hosts {
+                markers.push(remove_record(&bucket));
+            }
+            if host == unrecorded_hosts {
+                for marker in &markers {
+                    write_marker(marker);
+                }
+            }
+            deploy(&mut production);
+            append_and_wait(&base(&production), note);
+            production.terminate();
+        }
+        deploy(&mut staging);
+        append_and_wait(&base(&staging), "test");
+        assert_restores_beside(&bucket, "old real too", "old test");
+        wait_until_shared(&staging, true);
+
+        staging.terminate();
+        production.restart();
+        wait_until_shared(&production, true);
+        deploy(&mut staging);
+        append_and_wait(&base(&staging), " again");
+        assert_restores_beside(&bucket, "old real too", "old test again");
+    }
+}
+
 #[test]
 fn older_copy_of_an_original_that_has_returned_is_a_second_writer() {
     let folder = folder();
@@ -412,13 +452,15 @@ fn restore_asks_between_two_servers_that_have_become_clusters() {
     restore(&bucket).0.fails(2, &["--point"]);
 }
 
-/// Deletes the only record, and returns the marker with which a release without records notes the newest run's host.
+/// Deletes what a release without records does not write, and returns the marker with which it notes the newest run's host.
 fn remove_record(bucket: &Bucket) -> PathBuf {
     let points = bucket.folder.join("points");
     let entries = fs::read_dir(&points).expect("listed");
     let names = Vec::from_iter(entries.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned()));
     let record = names.iter().find(|name| name.starts_with("owner-")).expect("a record");
-    fs::remove_file(points.join(record)).expect("removed");
+    for name in names.iter().filter(|name| *name == record || name.contains("-directory-")) {
+        fs::remove_file(points.join(name)).expect("removed");
+    }
     let host = record.rsplit('-').next().expect("a host");
     let manifests = names.iter().filter(|name| name.ends_with("-complete"));
     let newest = manifests.max_by_key(|name| name.split('-').nth(3)).expect("a point");

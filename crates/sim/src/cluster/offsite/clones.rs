@@ -16,7 +16,10 @@ use std::sync::Arc;
 /// The first invariant that broke.
 pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
-        let case = seed / 2 % 7;
+        let case = seed / 2 % 8;
+        if case == 7 {
+            return snapshot_before_deploy(cluster, seed.is_multiple_of(2));
+        }
         if case == 6 {
             let host = if seed.is_multiple_of(2) { "production" } else { "production, deployed again" };
             return original_returns(cluster, host);
@@ -94,6 +97,10 @@ fn original_returns(cluster: &mut Cluster, host: &'static str) -> Checked {
     let mut cloned = clone_volumes(original.cluster);
     let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
     copy.host = Some("staging");
+    // With a disk clone and a new host, these events are those of `snapshot_before_deploy`.
+    if original.host != Some(host) {
+        copy.directory += 1;
+    }
     copy.clocks.skipped_ms = original.now();
     copy.pass_days(2)?;
     check_restore_names(&original)?;
@@ -111,6 +118,34 @@ fn original_returns(cluster: &mut Cluster, host: &'static str) -> Checked {
     check_shared(&mut copy, true)?;
     check_restore_asks(&original)?;
     original.cluster.trace.count("an original returned after its copy");
+    take_back(&mut original, &mut copy)
+}
+
+/// A snapshot has every write that a single server had before a deploy, and starts after that deploy.
+fn snapshot_before_deploy(cluster: &mut Cluster, is_disk_clone: bool) -> Checked {
+    cluster.size = 1;
+    shop::set_up(cluster)?;
+    let mut original = Site::new(cluster, Arc::default(), None);
+    original.host = Some("production");
+    original.pass_days(1)?;
+    let mut cloned = clone_volumes(original.cluster);
+    original.host = Some("production, deployed again");
+    restart(&mut original)?;
+    original.pass_days(1)?;
+    let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
+    if !is_disk_clone {
+        copy.directory += 1;
+    }
+    copy.clocks.skipped_ms = original.now();
+    copy.host = Some("staging");
+    for _ in 0..2 {
+        copy.pass_days(1)?;
+        check_restore_follows(&original, &copy)?;
+        copy.host = Some("staging, deployed again");
+        restart(&mut copy)?;
+    }
+    original.cluster.trace.count("a snapshot from before a deploy ran");
+    notice(&mut original, &mut copy)?;
     take_back(&mut original, &mut copy)
 }
 

@@ -36,6 +36,8 @@ pub(super) struct Site<'a> {
     pub network: Option<&'static str>,
     /// Where a single server runs.
     pub host: Option<&'static str>,
+    /// The identity of its data directory, which a disk clone shares.
+    pub directory: u64,
     /// By node, with the ID of its process.
     pub uploaders: BTreeMap<u64, (u64, Uploader)>,
     /// The points that this site wrote, and what each restored then.
@@ -80,7 +82,7 @@ pub(super) fn served_from(disk: SimDisk) -> Checked<BTreeSet<Item>> {
 impl<'a> Site<'a> {
     pub fn new(cluster: &'a mut Cluster, store: Arc<Store>, key: Option<Key>) -> Self {
         let (shop, clocks, uploaders, written, seen_at) = Default::default();
-        Self { cluster, shop, store, key, clocks, network: None, host: None, uploaders, written, seen_at }
+        Self { cluster, shop, store, key, clocks, network: None, host: None, directory: 0, uploaders, written, seen_at }
     }
 
     /// The bucket as it is now. Reading it is not counted, and does not fail.
@@ -168,6 +170,7 @@ impl<'a> Site<'a> {
             clocks: self.clocks,
             network: self.network,
             host: self.host,
+            directory: self.directory,
             checked: Ok(()),
         };
         let uploads =

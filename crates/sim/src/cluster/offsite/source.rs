@@ -36,6 +36,7 @@ pub(super) struct NodeSource<'a> {
     pub clocks: Clocks,
     pub network: Option<&'static str>,
     pub host: Option<&'static str>,
+    pub directory: u64,
     /// The first invariant that broke during a call.
     pub checked: Checked,
 }
@@ -125,6 +126,10 @@ impl Source for NodeSource<'_> {
 
     fn host(&self) -> Option<String> {
         self.host.map(str::to_owned)
+    }
+
+    fn directory(&self) -> Option<u64> {
+        Some(self.directory)
     }
 
     fn position(&mut self, id: PartitionId) -> Result<Position, Unavailable> {

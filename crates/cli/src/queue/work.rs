@@ -92,11 +92,12 @@ pub fn run(work: &Work, queues: &Queues) -> Result<()> {
         ));
     }
     let default = settings(queues, &work.name)?.lease_seconds;
+    let lease_seconds = work.lease.lease_seconds.unwrap_or(default);
     let retake_seconds = Mutex::new((read_retake_seconds(queues, &work.name)?, Instant::now()));
     let worker = Worker {
         work,
-        queues: &queues.for_worker(),
-        lease_seconds: work.lease.lease_seconds.unwrap_or(default),
+        queues: &queues.for_worker(lease_seconds),
+        lease_seconds,
         slots: Slots::default(),
         retake_seconds,
     };

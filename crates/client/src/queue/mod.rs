@@ -12,7 +12,7 @@ pub use messages::{Body, Message, NewMessage, Polled, Receive, Sent, Settle};
 
 use crate::exchange::{Client, Request};
 use crate::retry_after::retry_after_ms;
-use crate::transport::deadline_is_within;
+use crate::transport::{deadline_is_within, with_deadline};
 use batcher::Batcher;
 use error::Failed;
 use highwater_api::messages::{self as api, Encoding, Received, SentBatch, Settled};
@@ -21,6 +21,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,6 +29,8 @@ pub use ureq::http::Method;
 
 const RESPONSE_BYTES_MAX: u64 = 64 << 20;
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The time in which the transport's probe finds that a node hangs: a second of silence, and the probe's own timeout.
+const HANG_DETECTION: Duration = Duration::from_secs(3);
 
 /// Whether a request may be repeated after an unknown outcome.
 enum RetryPolicy<'a> {
@@ -48,6 +51,8 @@ pub struct Queues {
     acks: Arc<Batcher<bool>>,
     /// What its receive IDs begin with.
     receive_id_prefix: String,
+    /// How long a settle waits for its first node, if a worker's leases are too short to wait for a probe.
+    settle_timeout: Option<Duration>,
     /// The account that an admin key acts for.
     pub account: Option<String>,
     /// No retry starts later than this. Ten seconds by default.
@@ -96,16 +101,21 @@ impl Queues {
             sends: Arc::default(),
             acks: Arc::default(),
             receive_id_prefix: String::new(),
+            settle_timeout: None,
             account: None,
             retry_for: Duration::from_secs(10),
         }
     }
 
     /// A clone whose receives, and those of its own clones, tell the server that their jobs run in one process. A crash
-    /// of that process is then not blamed on a job that did not run alone.
+    /// of that process is then not blamed on a job that did not run alone. Its settles leave a hung node in time for
+    /// leases of `lease_seconds`.
     #[must_use]
-    pub fn for_worker(&self) -> Self {
-        Self { receive_id_prefix: format!("highwater-worker/{}/", random_id()), ..self.clone() }
+    pub fn for_worker(&self, lease_seconds: u64) -> Self {
+        let timeout = Duration::from_secs(lease_seconds) / 3;
+        let can_fail_over = !self.client.failover.nodes.as_slice().is_empty();
+        let settle_timeout = (can_fail_over && timeout < HANG_DETECTION).then_some(timeout);
+        Self { receive_id_prefix: format!("highwater-worker/{}/", random_id()), settle_timeout, ..self.clone() }
     }
 
     /// The underlying client.
@@ -223,8 +233,14 @@ impl Queues {
             Ok(results.iter().map(|result| result.status == 204).collect())
         };
         // An extension must not wait behind an ack that waits for replicas.
-        self.retry(&RetryPolicy::Always, || {
+        let attempt = || {
             if is_ack { self.acks.submit(&self.url_of(&target), &items, post) } else { post(&items.join(",")) }
+        };
+        // Retries get the whole timeout, in case every node is slow.
+        let first_timeout = Cell::new(self.settle_timeout.filter(|timeout| !deadline_is_within(*timeout)));
+        self.retry(&RetryPolicy::Always, || match first_timeout.take() {
+            Some(timeout) => with_deadline(Instant::now() + timeout, attempt),
+            None => attempt(),
         })
     }
 

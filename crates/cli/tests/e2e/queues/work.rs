@@ -2,7 +2,8 @@
 
 use super::Api;
 use super::commands::queue;
-use crate::fixture::{ProcessOutput, Server, folder, highwater, signal, wait_for};
+use crate::fixture::{ProcessOutput, Server, folder, highwater, program, signal, wait_for};
+use crate::lab::Lab;
 use rustix::process::Signal;
 use serde_json::json;
 use std::fs;
@@ -190,4 +191,40 @@ fn crash_beside_another_job_makes_no_dead_letter() {
     assert_eq!(expire()["ready"], 2);
     let received = api.call("POST queues/q/receive", json!({"receiveId": "highwater-worker/own/1"})).is(200);
     assert_eq!([&received["messages"][0]["attempts"], &received["aloneSeconds"]], [3, 40], "{received}");
+}
+
+/// Regression: it took three seconds to notice the hung node, so a short lease ended and its job ran again.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn short_lease_is_extended_through_another_node() {
+    let folder = folder();
+    let lab = Lab::with(folder.path(), &["--nodes", "3"], &["--groups", "1", "--pds-enabled", "false"]);
+    let api = Api::new(lab.url(1));
+    api.call("PUT queues/q", json!({"leaseSeconds": 4})).is(201);
+    api.send("q", "job").is(201);
+    lab.healthy();
+    // The loss of either would also interrupt the spool.
+    let busy = [api.get("spools/default")["primary"].clone(), api.get("admin/cluster")["control"]["leader"].clone()];
+    let hung = (1..=3).find(|node| !busy.contains(&json!(node))).expect("a third node");
+    let mut worker = program(env!("CARGO_BIN_EXE_highwater"))
+        .env("HIGHWATER_URL", lab.url(hung))
+        .env("HIGHWATER_NODES", [1, 2, 3].map(|node| lab.url(node)).join(","))
+        .current_dir(folder.path())
+        .args([
+            "queue",
+            "work",
+            "q",
+            "--until-empty",
+            "--",
+            "sh",
+            "-c",
+            "echo started >> pids; sleep 7; echo done >> pids",
+        ])
+        .spawn()
+        .expect("it runs");
+    pids(folder.path());
+    lab.act("pause", hung);
+    let status = worker.wait().expect("it ends");
+    lab.act("resume", hung);
+    assert_eq!((status.success(), pids(folder.path()).as_str()), (true, "started\ndone\n"));
 }

@@ -256,6 +256,9 @@ impl Backend for Handle {
         let deleted = self.query(None, async |log| log.has_root().await).and_then(|has_root| {
             if has_root { self.write(incarnation, async |log| log.delete().await) } else { Err(Error::NotFound) }
         });
+        if let (Ok(stream), Ok(()) | Err(Error::NotFound)) = (&self.stream, &deleted) {
+            stream.connection.forget_probe(&stream.prefix, self.timeout);
+        }
         answer(deleted).map(|()| Written::Holds)
     }
 

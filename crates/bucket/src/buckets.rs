@@ -7,6 +7,7 @@ use crate::litestream;
 use crate::location::StreamLocation;
 use crate::meter::Meter;
 use crate::protocol::Found;
+use crate::protocol::Inventory;
 use crate::stream::Stream;
 use highwater_base::{Lock as _, Random as _};
 use highwater_client::backend::{self, Backend};
@@ -141,6 +142,7 @@ impl Buckets {
                 let streams = owned(&streams);
                 for stream in &streams {
                     stream.keep_up(Instant::now(), PROGRESS_TIMEOUT);
+                    stream.connection.record_probe(&stream.prefix, FINISH_TIMEOUT);
                 }
                 // The audits of a large directory take many rounds, so that packing goes on.
                 let deadline = Instant::now() + UPKEEP_INTERVAL;
@@ -164,7 +166,8 @@ impl Buckets {
     /// # Errors
     /// `Unsafe`, or a failed request.
     pub fn probe(&self, url: &str) -> Result<()> {
-        self.stream(url)?.require_conditions(PROGRESS_TIMEOUT)
+        let stream = self.stream(url)?;
+        stream.connection.check_conditions(&stream.prefix, PROGRESS_TIMEOUT)
     }
 
     /// Checks the URL and the connection settings, and that the key fits the stream if there is one. From then
@@ -195,7 +198,9 @@ impl Buckets {
     /// # Errors
     /// As [`Self::search`].
     pub fn finish_deletions(&self, url: &str) -> Result<()> {
-        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.finish_deletions().await)
+        let stream = self.stream(url)?;
+        stream.connection.forget_probe(&stream.prefix, PROGRESS_TIMEOUT);
+        stream.run(PROGRESS_TIMEOUT, None, async |log| log.finish_deletions().await)
     }
 
     /// Whether Litestream 0.3 or 0.5 has a replica at or below a URL. It opens the 256 folders that are nearest to it.
@@ -220,7 +225,14 @@ impl Buckets {
     /// # Errors
     /// The stream cannot be read.
     pub fn stored_bytes(&self, url: &str) -> Result<u64> {
-        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.stored_bytes().await)
+        self.inventory(url).map(|inventory| inventory.bytes)
+    }
+
+    /// Lists a stream's objects, and downloads none.
+    /// # Errors
+    /// The stream cannot be read.
+    pub fn inventory(&self, url: &str) -> Result<Inventory> {
+        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.inventory().await)
     }
 
     /// Before the process exits: records where each stream that it wrote to ends, and packs small objects. An outage
@@ -241,6 +253,7 @@ fn finish(streams: &[Arc<Stream>]) {
         if stream.record_end(FINISH_TIMEOUT).is_err_and(|error| error.is_temporary()) {
             return;
         }
+        stream.connection.record_probe(&stream.prefix, FINISH_TIMEOUT);
     }
     // A later run does what is left.
     let deadline = Instant::now() + FINISH_TIMEOUT;

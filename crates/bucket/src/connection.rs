@@ -3,10 +3,12 @@
 use crate::error::{Error, Result};
 use crate::location::join;
 use crate::meter::{Meter, Metered};
+use crate::passed::Passed;
 use crate::probe::{VersionForm, probe, remove_probe};
 use highwater_base::Lock as _;
 use highwater_objects::seal::Sealer;
 use highwater_objects::{Fault, Objects, Store};
+use std::path::Path;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
@@ -28,6 +30,8 @@ pub(crate) struct Connection {
     form: OnceLock<VersionForm>,
     /// The names of the probes that have failed. Held during a probe, so that no write passes it.
     failed_probes: Mutex<Vec<String>>,
+    /// The prefix of a whole probe that has passed, until that is recorded there.
+    unrecorded: Mutex<Option<String>>,
     /// Deletes the probe's objects.
     removal: Mutex<Option<JoinHandle<()>>>,
 }
@@ -42,6 +46,7 @@ impl Connection {
             random,
             form: OnceLock::new(),
             failed_probes: Mutex::default(),
+            unrecorded: Mutex::default(),
             removal: Mutex::default(),
         }
     }
@@ -69,7 +74,7 @@ impl Connection {
         if self.form.get().is_some() {
             return Ok(());
         }
-        let name = join(prefix, &format!("probe-{:016x}", (self.random)()));
+        let name = self.probe_name(prefix);
         let verdict = match self.run(timeout, async |objects| probe(objects, &name).await) {
             Ok(form) => Ok(form),
             Err(Fault::Unsupported(finding)) => Err(Error::Unsafe { provider: self.store.provider(), finding }),
@@ -89,6 +94,61 @@ impl Connection {
         self.begin_removal(names, timeout);
         self.form.get_or_init(|| form);
         Ok(())
+    }
+
+    fn probe_name(&self, prefix: &str) -> String {
+        join(prefix, &format!("probe-{:016x}", (self.random)()))
+    }
+
+    /// Like [`Self::require_conditions`] for the URL of a command, which needs no race if it has passed one before.
+    pub fn check_conditions(self: &Arc<Self>, prefix: &str, timeout: Duration) -> Result<()> {
+        if self.form.get().is_some() {
+            return Ok(());
+        }
+        match self.with_record(prefix, timeout, async |passed| passed.check().await) {
+            Ok(Some(form)) => {
+                // These objects do not exist, but the attempt shows whether the credentials may delete.
+                self.begin_removal(vec![self.probe_name(prefix)], timeout);
+                self.form.get_or_init(|| form);
+            }
+            Err(fault @ Fault::Unavailable(_)) => return Err(fault.into()),
+            Ok(None) | Err(_) => {
+                let probed = self.require_conditions(prefix, timeout);
+                if let Err(Error::Unsafe { .. }) = probed {
+                    // A provider that loses races would pass the next check.
+                    self.forget_probe(prefix, timeout);
+                }
+                probed?;
+                *self.unrecorded.locked() = Some(prefix.to_owned());
+            }
+        }
+        Ok(())
+    }
+
+    /// Records the probe once a stream at or below its prefix is `owned`, so that a start on nothing leaves nothing.
+    pub fn record_probe(&self, owned: &str, timeout: Duration) {
+        // Held during the requests, so that the process does not exit in between.
+        let mut unrecorded = self.unrecorded.locked();
+        if let Some(prefix) = unrecorded.take_if(|prefix| Path::new(owned).starts_with(prefix)) {
+            // After a failure, the next start runs the whole probe.
+            drop(self.with_record(&prefix, timeout, async |passed| passed.record(self.form()).await));
+        }
+    }
+
+    /// A failure leaves three small objects.
+    pub fn forget_probe(&self, prefix: &str, timeout: Duration) {
+        drop(self.with_record(prefix, timeout, async |passed| passed.remove().await));
+    }
+
+    /// Does nothing for a disk, whose probe is quick.
+    fn with_record<T: Default>(
+        &self,
+        prefix: &str,
+        timeout: Duration,
+        task: impl AsyncFnOnce(Passed<'_>) -> std::result::Result<T, Fault>,
+    ) -> std::result::Result<T, Fault> {
+        let Some(endpoint) = self.store.endpoint() else { return Ok(T::default()) };
+        self.run(timeout, async |objects| task(Passed { objects, prefix, endpoint }).await)
     }
 
     /// A claim need not wait for this.

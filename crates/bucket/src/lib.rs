@@ -7,7 +7,8 @@
 //!
 //! # Modules
 //! - `protocol`: every decision, as futures that wait only for [`Objects`]. Production and the simulation poll them
-//! - `format`: the objects and their names; `probe`: whether a provider honors conditions
+//! - `format`: the objects and their names; `probe`: whether a provider honors conditions; `passed`: whether it
+//!   still does
 //! - `location`: a URL's prefix; `litestream`: recognizes that program's replicas
 //! - `connection`: what the streams of a bucket share; `standalone`: one stream for a simulation
 //! - `stream`: one stream of this process; `backend`: its answers to the client
@@ -28,6 +29,7 @@ mod format;
 mod litestream;
 mod location;
 mod meter;
+mod passed;
 mod probe;
 mod protocol;
 mod recent;
@@ -41,7 +43,7 @@ pub use buckets::{Buckets, Settings};
 pub use error::Error;
 pub use highwater_objects::{Condition, Fault, Listed, Object, Objects, Pending, Scheme, Store};
 pub use meter::uploaded_bytes;
-pub use protocol::Found;
+pub use protocol::{Found, Inventory};
 #[doc(hidden)]
 pub use standalone::Standalone;
 

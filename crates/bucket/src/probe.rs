@@ -20,6 +20,8 @@ pub(crate) enum VersionForm {
 }
 
 impl VersionForm {
+    pub const ALL: [Self; 2] = [Self::AsRead, Self::Unquoted];
+
     pub fn condition(self, version: &str) -> Condition {
         Condition::Version(if self == Self::Unquoted { version.trim_matches('"') } else { version }.to_owned())
     }
@@ -76,8 +78,7 @@ async fn check_replacement(objects: &dyn Objects, name: &str) -> Result<VersionF
 
 /// Returns the form that took effect. Each writes its own byte, because a response may be lost or a request be late.
 async fn replace(objects: &dyn Objects, name: &str, version: &str) -> Result<VersionForm, Fault> {
-    let forms = [VersionForm::AsRead, VersionForm::Unquoted];
-    for form in forms {
+    for form in VersionForm::ALL {
         for _ in 0..REPLACEMENTS_MAX {
             if objects.put(name, vec![form as u8], form.condition(version)).await? {
                 // The caller's last read checks that.
@@ -85,7 +86,7 @@ async fn replace(objects: &dyn Objects, name: &str, version: &str) -> Result<Ver
             }
         }
         let (stored, _) = read(objects, name).await?;
-        if let Some(effective) = forms.into_iter().find(|form| stored == [*form as u8]) {
+        if let Some(effective) = VersionForm::ALL.into_iter().find(|form| stored == [*form as u8]) {
             return Ok(effective);
         }
     }

@@ -90,6 +90,10 @@ pub trait Store: Send + Sync {
     fn time(&self) -> Option<Millis>;
     /// The provider's name, for messages.
     fn provider(&self) -> String;
+    /// Tells this bucket at this server from any other. `None` for a disk.
+    fn endpoint(&self) -> Option<&str> {
+        None
+    }
     /// Once this folder of a disk has existed, its absence is an outage, and no write creates it again.
     fn anchor(&self, _folder: &str) {}
     /// Whether it, or a proxy before it, has rejected an object as too large.

@@ -2,12 +2,13 @@
 
 use super::{ATTEMPTS_MAX, CONCURRENT_REQUESTS, Log, Stored};
 use crate::error::{Error, Result};
-use crate::format::{FOLDERS, Root, State, is_incarnation, unescape};
+use crate::format::{FOLDERS, PACKS, Root, SLOTS, State, is_incarnation, parse_pack, parse_slot, unescape};
 use crate::location::join;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use highwater_base::Incarnation;
+use futures_util::{StreamExt as _, TryStreamExt as _, future, stream};
 use highwater_base::random::SplitMix;
+use highwater_base::{Incarnation, Offset};
 use highwater_objects::Condition;
+use std::collections::BTreeSet;
 use std::sync::Mutex;
 
 /// Folders that a search for streams opens. It bounds the time and the bill if the prefix holds something else.
@@ -21,6 +22,16 @@ pub struct Found {
     pub path: String,
     /// Its content type, or the damage that hides it.
     pub content_type: std::result::Result<String, Error>,
+}
+
+/// What a listing shows of a stream's objects.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Inventory {
+    /// The size of them all.
+    pub bytes: u64,
+    /// Where its slots and packs begin. A read downloads each of those whole.
+    pub starts: BTreeSet<Offset>,
 }
 
 /// Why the folders below a prefix are opened.
@@ -117,15 +128,23 @@ impl Log<'_> {
         Ok(self.fetch_root().await?.is_some())
     }
 
-    /// The size of the stream's objects.
-    pub async fn stored_bytes(&self) -> Result<u64> {
+    pub async fn inventory(&self) -> Result<Inventory> {
         let root = self.known_root().await?;
-        let mut bytes = 0;
-        for folder in FOLDERS {
-            let listed = self.list(&root.folder(folder), None, usize::MAX).await?;
-            bytes += listed.iter().map(|object| object.bytes).sum::<u64>();
+        let list = async |folder| self.list(&root.folder(folder), None, usize::MAX).await;
+        let listings = future::try_join_all(FOLDERS.map(list)).await?;
+        let mut inventory = Inventory::default();
+        for (folder, listed) in FOLDERS.into_iter().zip(listings) {
+            inventory.bytes += listed.iter().map(|object| object.bytes).sum::<u64>();
+            // Invariant 2: any other slot means nothing.
+            let counts = |start: &u64| *start >= root.packed || root.kept_run(*start).is_some();
+            let starts = listed.iter().filter_map(|object| match folder {
+                SLOTS => parse_slot(&object.name).filter(counts),
+                PACKS => parse_pack(&object.name).map(|pack| pack.start),
+                _ => None,
+            });
+            inventory.starts.extend(starts.map(Offset));
         }
-        Ok(bytes)
+        Ok(inventory)
     }
 
     /// The streams at and below the prefix, sorted.
@@ -167,9 +186,14 @@ impl Log<'_> {
         let prefix = join(self.prefix, &path);
         let memory = Mutex::default();
         let log = Log { prefix: &prefix, memory: &memory, ..*self };
-        let mut subfolders = self.objects.folders(&prefix).await?;
+        let (subfolders, mut root) = future::join(self.objects.folders(&prefix), log.fetch_root()).await;
+        let mut subfolders = subfolders?;
         let has_objects = subfolders.iter().any(|folder| is_incarnation(folder));
-        let content_type = match log.fetch_root().await {
+        // A stream that was created between the two requests must not look as if it had lost its root.
+        if has_objects && matches!(root, Ok(None)) {
+            root = log.fetch_root().await;
+        }
+        let content_type = match root {
             Ok(Some(Stored { root, .. })) if walk == Walk::Purge && has_objects && root.state == State::Deleted => {
                 log.purge(&root).await?;
                 None

@@ -13,7 +13,7 @@ mod upkeep;
 mod write;
 
 pub(crate) use kept::KeepLimits;
-pub use lifecycle::Found;
+pub use lifecycle::{Found, Inventory};
 pub(crate) use snapshot::Manifest;
 pub(crate) use upkeep::PackLimits;
 pub(crate) use write::Appended;

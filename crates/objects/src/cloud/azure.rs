@@ -46,6 +46,8 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
         builder = builder.with_config(key, if key == Key::Endpoint { value.trim_end_matches('/') } else { &value });
     }
     let builder = builder.with_container_name(bucket).with_retry(retry);
+    let setting = |key| builder.get_config_value(&key).unwrap_or_default();
+    let endpoint = format!("{} {} az://{bucket}", setting(Key::Endpoint), setting(Key::AccountName));
     let source = builder.clone().with_http_connector(connector.clone());
     let credentials =
         renewing(&connector.observed, move || Ok(source.clone().build()?.credentials().clone())).context(UNUSABLE)?;
@@ -53,6 +55,7 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
     let client = Client::Fixed(Arc::new(builder.with_credentials(credentials).build().context(UNUSABLE)?));
     Ok(Provider {
         name: "Azure Blob Storage".to_owned(),
+        endpoint,
         client,
         endpoint_variable: "AZURE_STORAGE_ENDPOINT",
         versions: Versions::ETag,

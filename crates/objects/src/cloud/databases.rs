@@ -39,6 +39,10 @@ impl Store for CloudStore {
         self.provider.name.clone()
     }
 
+    fn endpoint(&self) -> Option<&str> {
+        Some(&self.provider.endpoint)
+    }
+
     fn has_body_limit(&self) -> bool {
         self.observed.has_body_limit.load(Relaxed)
     }

@@ -32,6 +32,7 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
         builder = builder.with_config(key, if key == Key::BaseUrl { value.trim_end_matches('/') } else { value });
     }
     let builder = builder.with_bucket_name(bucket).with_retry(retry);
+    let endpoint = format!("{} gs://{bucket}", builder.get_config_value(&Key::BaseUrl).unwrap_or_default());
     let source = builder.clone().with_http_connector(connector.clone());
     let credentials =
         renewing(&connector.observed, move || Ok(source.clone().build()?.credentials().clone())).context(UNUSABLE)?;
@@ -39,6 +40,7 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
     let client = Client::Fixed(Arc::new(builder.with_credentials(credentials).build().context(UNUSABLE)?));
     Ok(Provider {
         name: "Google Cloud Storage".to_owned(),
+        endpoint,
         client,
         endpoint_variable: "GOOGLE_BASE_URL",
         versions: Versions::Generation,

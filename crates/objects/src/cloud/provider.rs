@@ -56,6 +56,8 @@ pub(super) enum Versions {
 pub(super) struct Provider {
     /// For messages.
     pub name: String,
+    /// The configured server, if any, and the bucket.
+    pub endpoint: String,
     pub client: Client,
     /// For advice.
     pub endpoint_variable: &'static str,

@@ -95,6 +95,13 @@ pub(crate) struct ReadAhead {
     pub has_litestream_replica: OnceLock<bool>,
 }
 
+impl ReadAhead {
+    /// Whether an earlier start is recorded. Its record then says whether the URL is part of another directory.
+    pub fn shows_earlier_start(&self) -> bool {
+        self.record.get().is_some_and(|(record, _)| record.host.is_some())
+    }
+}
+
 /// One run's right to the URL of a file or a directory.
 pub(crate) struct Ownership {
     pub url: String,

@@ -334,11 +334,9 @@ impl DirectoryStart<'_> {
         }
         // Streams at a URL where no directory has started may be those of a directory above it.
         let is_new = || DirectoryStream::exists(&ownership.url, &self.start.config.options).is_ok_and(|exists| !exists);
-        ownership.check(
-            self.start.catalog,
-            if has_streams && !self.tree.has_catalog && is_new() { Nesting::NewDirectory } else { Nesting::Settled },
-            true,
-        )
+        let may_be_new = has_streams && !self.tree.has_catalog && !ownership.ahead.shows_earlier_start();
+        let nesting = if may_be_new && is_new() { Nesting::NewDirectory } else { Nesting::Settled };
+        ownership.check(self.start.catalog, nesting, true)
     }
 
     /// The files whose transfer has not finished.

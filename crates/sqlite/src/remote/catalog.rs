@@ -4,6 +4,7 @@
 //! records the window: how long history is kept for point-in-time restores. An image is one database copy in the
 //! snapshot.
 
+mod describe;
 mod history;
 mod stamps;
 
@@ -11,8 +12,8 @@ pub use history::Writer;
 
 use crate::formats::batch::manifest::{Image, Manifest};
 use crate::formats::batch::{
-    BATCH_BYTES_MAX, Batch, Body, Boundary, Claim, ClaimNote, Commit, FILES_MAGIC, Header, Kind, MAGIC, Sink, Splitter,
-    StreamReader, Until, encode_data_header,
+    BATCH_BYTES_MAX, Batch, Body, Boundary, Claim, Commit, Header, MAGIC, Sink, Splitter, StreamReader, Until,
+    encode_data_header,
 };
 use crate::formats::record;
 use crate::local::engine::wall;
@@ -126,50 +127,6 @@ impl LastCommitSink {
 }
 
 impl Stored<'_> {
-    /// Describes the database. Reads the two ends of the stream, and searches for the last claim.
-    /// # Errors
-    /// A read fails, or `InvalidData`.
-    pub fn describe(&self) -> io::Result<Description> {
-        self.describe_database().map_err(|error| {
-            let is_catalog = match self.manifest {
-                Some(manifest) => manifest.starts_with(&FILES_MAGIC),
-                None => {
-                    (self.read)(self.retained, FILES_MAGIC.len() as u64).is_ok_and(|it| it.starts_with(&FILES_MAGIC))
-                }
-            };
-            if is_catalog {
-                not_found("it holds the files of a protected directory, and is no database".to_owned())
-            } else {
-                error
-            }
-        })
-    }
-
-    fn describe_database(&self) -> io::Result<Description> {
-        let manifest = self.decode_manifest()?;
-        let point = |at: Boundary| (at.lsn, at.time);
-        let latest = manifest.images.first();
-        let mut description = Description {
-            database_bytes: latest.and_then(|image| Some(image.chunked.as_ref()?.database_bytes())),
-            epoch: latest.map_or(0, |image| image.boundary.epoch),
-            last: latest.map(|image| point(image.boundary)),
-            snapshot: latest.map(|image| point(image.boundary)),
-            oldest: manifest.images.last().map(|image| point(image.restorable())),
-            retention_ms: manifest.retention_ms,
-        };
-        if self.retained == Offset(0) {
-            let mut reader = StreamReader::resume(Boundary::default(), Until { lsn: 1, time: Millis(0) });
-            self.replay(&mut reader, &mut LastCommitSink::default())?;
-            description.oldest = Some((1, reader.stopped_at()));
-            if latest.is_none() {
-                description.retention_ms = reader.retention_ms().unwrap_or(manifest.retention_ms);
-            }
-        }
-        self.describe_tail(latest.map_or_else(Boundary::default, |image| image.boundary), &mut description)?;
-        description.oldest = description.last.and(description.oldest);
-        Ok(description)
-    }
-
     /// Finds the end of the last commit up to `until`.
     /// # Errors
     /// `NotFound` if the stream has no such commit; otherwise as [`Self::describe`].
@@ -237,62 +194,6 @@ impl Stored<'_> {
         Ok(images)
     }
 
-    /// Adds what the commits after `start` show.
-    fn describe_tail(&self, start: Boundary, description: &mut Description) -> io::Result<()> {
-        let mut tail = Vec::new();
-        for length in TAIL_BYTES {
-            let from = Offset(self.next.0.saturating_sub(length)).max(start.offset);
-            tail = self.read_range(from, self.next)?;
-            let first = if from == start.offset { Some(start) } else { first_boundary(from, &tail) };
-            let Some(first) = first else { continue };
-            let mut reader = StreamReader::resume(first, Until::END);
-            let mut last = LastCommitSink::default();
-            last.read(&mut reader, &tail[first.offset.since(from) as usize..])?;
-            if let Some(commit) = last.commit {
-                description.last = Some((commit.lsn, commit.time));
-            } else if first != start {
-                // The record that begins here is incomplete.
-                description.last = Some((first.lsn, None)).filter(|_| first.lsn > 0);
-            }
-            description.database_bytes = last.database_bytes.or(description.database_bytes);
-            description.epoch = reader.epoch();
-            if let Some(window) = reader.retention_ms() {
-                description.retention_ms = window;
-            } else if let Some(note) = self.last_claim_note(start, first.offset, reader.epoch())? {
-                description.retention_ms = note.retention_ms;
-            }
-            return Ok(());
-        }
-        // The stream ends in a commit that is larger than the tail, or in claims.
-        let mut data = batches(Offset(0), &tail).filter(|(_, batch)| batch.header.kind == Kind::Data).peekable();
-        if data.peek().is_none() {
-            return Err(invalid("the end of the stream holds no commit"));
-        }
-        if let Some((_, Batch { header, body: Body::Data(payload) })) = data.last() {
-            let trailer = &payload[payload.len().saturating_sub(record::TRAILER_BYTES)..];
-            let lsn = header.lsn.saturating_sub(u64::from(record::trailer_checksum(trailer).is_none()));
-            description.last =
-                Some((lsn, description.oldest.and_then(|(oldest, time)| time.filter(|_| oldest == lsn))));
-            description.last = description.last.filter(|_| lsn > 0);
-            description.epoch = header.epoch;
-        }
-        // Claims may follow that commit.
-        let epoch = batches(Offset(0), &tail).last().map_or(description.epoch, |(_, batch)| batch.header.epoch);
-        if let Some(note) = self.last_claim_note(start, self.next, epoch)? {
-            description.retention_ms = note.retention_ms;
-        }
-        Ok(())
-    }
-
-    /// The note of the claim that opened `epoch`, if that is between two batch boundaries.
-    fn last_claim_note(&self, start: Boundary, end: Offset, epoch: u64) -> io::Result<Option<ClaimNote>> {
-        if start.epoch == epoch {
-            return Ok(None);
-        }
-        let claims = self.claims_near(start.offset, end, epoch)?;
-        Ok(claims.iter().rev().find_map(|(_, claim)| ClaimNote::read(&claim.nonce)))
-    }
-
     /// The claim that opened `epoch`, and those close to it. Epochs only rise, so this is a binary search.
     fn claims_near(&self, mut from: Offset, mut end: Offset, epoch: u64) -> io::Result<Vec<(Offset, Claim)>> {
         while end.since(from) > CLAIM_SEARCH_BYTES {
@@ -348,12 +249,14 @@ impl Stored<'_> {
     }
 
     fn replay(&self, reader: &mut StreamReader, sink: &mut LastCommitSink) -> io::Result<()> {
-        let mut length = FIRST_READ_BYTES;
+        let (start, mut length) = (reader.next(), FIRST_READ_BYTES);
         while !reader.is_done() && reader.next() < self.next {
-            let end = self.next.min(Offset(reader.next().0 + length));
-            let bytes = self.read_range(reader.next(), end)?;
+            let bytes = self.read_some(reader.next(), length.min(self.next.since(reader.next())))?;
             sink.read(reader, &bytes)?;
-            length = BATCH_BYTES_MAX;
+            // A short read has ended with an object, and the next one may be all that is needed.
+            if reader.next().since(start) >= FIRST_READ_BYTES {
+                length = BATCH_BYTES_MAX;
+            }
         }
         Ok(())
     }
@@ -361,13 +264,14 @@ impl Stored<'_> {
     fn read_range(&self, from: Offset, to: Offset) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
         while let missing @ 1.. = to.since(from).saturating_sub(bytes.len() as u64) {
-            let read = (self.read)(Offset(from.0 + bytes.len() as u64), missing)?;
-            if read.is_empty() {
-                return Err(ErrorKind::UnexpectedEof.into());
-            }
-            bytes.extend_from_slice(&read);
+            bytes.extend_from_slice(&self.read_some(Offset(from.0 + bytes.len() as u64), missing)?);
         }
         Ok(bytes)
+    }
+
+    fn read_some(&self, from: Offset, bytes_max: u64) -> io::Result<Bytes> {
+        let bytes = (self.read)(from, bytes_max)?;
+        if bytes.is_empty() { Err(ErrorKind::UnexpectedEof.into()) } else { Ok(bytes) }
     }
 }
 

@@ -6,6 +6,7 @@ use crate::exit::{self, Status};
 use crate::stream_requests::{fetch_head, into_result, open};
 use anyhow::Result;
 use highwater_api::databases::{Contents, Database};
+use highwater_base::Offset;
 use highwater_bucket::{Buckets, Error, Fault, Found, Scheme};
 use highwater_client::snapshot::Snapshots;
 use highwater_client::{From, Nodes, Read};
@@ -189,8 +190,9 @@ impl InBucket<'_> {
     fn add_contents<'a>(&self, databases: impl Iterator<Item = &'a mut Database>) {
         Jobs::new(WORKERS, databases).map(|database| {
             let url = self.url_of(database);
-            database.stored_bytes = self.buckets.stored_bytes(&url).unwrap_or(0);
-            match contents(&url) {
+            let inventory = self.buckets.inventory(&url).unwrap_or_default();
+            database.stored_bytes = inventory.bytes;
+            match contents(&url, &inventory.starts) {
                 Ok(contents) => database.contents = Some(contents),
                 Err(error) => database.error = Some(format!("{error:#}")),
             }
@@ -198,7 +200,7 @@ impl InBucket<'_> {
     }
 }
 
-fn contents(url: &str) -> Result<Contents> {
+fn contents(url: &str, starts: &BTreeSet<Offset>) -> Result<Contents> {
     let stream = open(url, &Nodes::default())?;
     let incarnation = fetch_head(&stream)?.incarnation;
     let snapshots = Snapshots::new(&stream, incarnation);
@@ -212,5 +214,5 @@ fn contents(url: &str) -> Result<Contents> {
     };
     let manifest = manifest.as_ref().map(|(_, bytes)| &bytes[..]);
     let stored = Stored { retained: state.head.retained, next: state.head.next, manifest, read: &read };
-    Ok(stored.describe()?.into())
+    Ok(stored.describe_objects(starts)?.into())
 }

@@ -157,6 +157,9 @@ fn provider_without_conditional_writes_is_refused_before_the_program_starts() {
     bucket.control(json!({ "down": true }));
     let started = machine.run(&["protect", "URL", "app.db", "--timeout-s=1", "--", SHELL, "app.db", ROWS]);
     assert_eq!(started.ok(), "1\n");
+    // An earlier pass does not hide a change.
+    bucket.control(json!({ "down": false, "conditions": "ignored" }));
+    machine.sql("app.db", ROWS).fails(2, &["cannot hold a database"]);
 }
 
 #[test]

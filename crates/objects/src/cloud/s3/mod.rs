@@ -79,7 +79,8 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
         }))
     };
     let name = host(&environment).unwrap_or_else(|| "Amazon S3".to_owned());
-    Ok(Provider { name, client, endpoint_variable: "AWS_ENDPOINT_URL", versions: Versions::ETag })
+    let endpoint = format!("{} s3://{bucket}", endpoint(&environment).unwrap_or_default());
+    Ok(Provider { name, endpoint, client, endpoint_variable: "AWS_ENDPOINT_URL", versions: Versions::ETag })
 }
 
 pub(super) fn isolate(environment: &mut Environment) {

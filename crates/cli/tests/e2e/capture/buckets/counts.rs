@@ -122,9 +122,10 @@ fn restart_reads_beside_its_probe_and_claims_after_it() {
     let machine = Machine::with_bucket(&bucket);
     machine.sql("app.db", CREATE).ok();
     let restart = || drop(machine.gated("app.db").capture.stop());
-    let independent = r"/probe-|/writer/root|é/\.protect/root|/app/_\d+/log";
+    let independent = r"/\.conditions-|/writer/root|é/\.protect/root|/app/_\d+/log";
     let all = requests(&bucket, || assert_together(&bucket, independent, 4, restart));
-    let probe_end = all.iter().rposition(|(line, ..)| line.contains("/probe-") && !line.starts_with("DELETE")).unwrap();
+    let probe_end = all.iter().rposition(|(line, ..)| line.contains("/.conditions-")).unwrap();
+    assert!(!all.iter().any(|(line, ..)| is_race(line)), "{all:#?}");
     let claim = all.iter().position(|(line, ..)| line.starts_with("PUT") && line.ends_with("/app/root")).unwrap();
     assert!(probe_end < claim, "{all:#?}");
     assert!(!bucket.control(json!({}))["objects"].to_string().contains("/probe-"));
@@ -217,4 +218,45 @@ fn restore_of_a_directory_downloads_each_wanted_database_once() {
         let made = requests(&bucket, || drop(machine.run(&[&["db", "restore", "URL"], target].concat()).ok()));
         assert_eq!(made.iter().map(|(.., down)| down).sum::<u64>() * 10 / BYTES, tenths, "{made:?}");
     }
+}
+
+fn is_race(request: &str) -> bool {
+    request.starts_with("PUT") && request.contains("/probe-")
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn first_start_claims_after_a_race() {
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    let all = requests(&bucket, || upload(&machine, 1));
+    let probe_end = all.iter().rposition(|(line, ..)| is_race(line)).unwrap();
+    let first_write = all.iter().position(|(line, ..)| line.starts_with("PUT") && !is_race(line)).unwrap();
+    assert!(probe_end < first_write, "{all:#?}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn description_reads_only_the_ends_of_a_first_upload() {
+    const SLOT_BYTES_MAX: u64 = 4 << 20;
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    upload(&machine, 10 * MB);
+    let check = |commit: u64, days: u64, bytes_max| {
+        let all = requests(&bucket, || {
+            let listed = machine.run(&["db", "list", "URL", "--json"]).json()["databases"][0].take();
+            assert_eq!(
+                (&listed["last"]["commit"], &listed["retention_ms"]),
+                (&json!(commit), &json!(days * 86_400_000))
+            );
+            assert_eq!(listed["database_bytes"], machine.path("app.db").metadata().unwrap().len());
+            assert!(listed["last"]["time_ms"].is_u64(), "{listed}");
+        });
+        assert!(all.iter().map(|(.., down)| down).sum::<u64>() < bytes_max, "{all:#?}");
+    };
+    check(1, 1, SLOT_BYTES_MAX + MB);
+    machine.run(&["protect", "--retention", "3d", "URL", "app.db", "--", "true"]).ok();
+    check(1, 3, SLOT_BYTES_MAX + MB);
+    machine.sql("app.db", &insert(2)).ok();
+    check(2, 3, MB);
 }

@@ -27,6 +27,7 @@ use highwater_pds::{cursor, frame};
 use hyper_util::rt::TokioIo;
 use socket::{Ended, Frames, Next, POLICY};
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 use subscribers::AddressGuard;
 use tokio::task::JoinHandle;
 
@@ -82,7 +83,12 @@ impl Subscriber {
         })?;
         let frames = SubscriptionFrames::begin(&context.host, cursor)?;
         if cursor.is_none() {
-            context.joins_without_cursor.fetch_add(1, std::sync::atomic::Ordering::Release);
+            context.joins_without_cursor.fetch_add(1, Ordering::Release);
+        }
+        if matches!(frames, SubscriptionFrames::Finished(..)) {
+            context.future_cursor.store(cursor.unwrap_or(0), Ordering::Release);
+        } else {
+            context.lowest_cursor.fetch_min(cursor.unwrap_or(0), Ordering::Release);
         }
         let follower = frames.id().map(|id| context.subscriber_addresses.add(id, peer));
         Ok(Self { frames, permit, follower })

@@ -62,6 +62,11 @@ pub trait Announcer: Send + Sync + 'static {
         Vec::new()
     }
 
+    /// Whether a relay counts fewer accounts than are active here.
+    fn lacks_accounts(&self) -> bool {
+        false
+    }
+
     /// Asks the relay with this URL about an account, and waits for the response. `None` if it is not configured.
     fn look_up(&self, _relay: &str, _did: &str) -> Option<Lookup> {
         None

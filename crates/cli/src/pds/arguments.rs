@@ -61,8 +61,8 @@ pub enum PdsCommand {
     /// in 20 minutes. Exit status: 0 if every relay accepted now or recently, 5 if one did not respond, 1 if one
     /// rejected the request, 2 if a public PDS has no relays configured.
     Announce {
-        /// Announce every active account again, for new relays. Sends two events per account, which count toward relay
-        /// rate limits
+        /// Announce every active account again, for new relays. Sends two or three events per account, which count
+        /// toward relay rate limits
         #[arg(long)]
         resync: bool,
         /// Also contact relays contacted in the last 20 minutes

@@ -18,14 +18,23 @@ const CURRENT: &str = "current";
 const UNKNOWN: &str = "unknown";
 const WAITING: &str = "waiting";
 
-/// What to do about each verdict.
-const ADVICE: [(&str, &str); 4] = [
+/// What each verdict means, and what to do about it.
+const ADVICE: [(&str, &str); 5] = [
+    (
+        CURRENT,
+        "the relay has the latest revision or status, which does not prove that it passed on each post. For posts \
+         from before it connected or that it missed, it gets only a `#sync` event, and apps must fetch the repository",
+    ),
     (
         "behind",
         "a commit takes seconds to arrive. If it stays behind and `highwater status` shows no problem, run \
          `highwater pds announce --resync`",
     ),
-    ("missing", "if `highwater status` shows no problem, run `highwater pds announce --resync`"),
+    (
+        "missing",
+        "a relay drops an account if DID resolution fails or names another PDS. Check the DID document, and for \
+         did:web its DNS record and certificate. Two minutes after the repair, run `highwater pds announce --resync`",
+    ),
     ("ahead", "the account has moved to another server, or a restore was not marked; see docs/pds/backup.md"),
     (
         "status-differs",

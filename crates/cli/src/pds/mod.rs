@@ -82,7 +82,8 @@ fn announce(resync: bool, force: bool, yes: bool, target: &Target) -> Result<()>
         let status = status::fetch(&server)?;
         let active = status.accounts.active;
         eprintln!(
-            "{active} active accounts will send {} events; by default a relay accepts about 2,600 per host per hour.",
+            "{active} active accounts will send at least {} events; by default a relay accepts about 2,600 per \
+             host per hour.",
             active.saturating_mul(2)
         );
         crate::confirm::by_word("announce", "nothing was sent")?;

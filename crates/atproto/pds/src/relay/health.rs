@@ -10,6 +10,7 @@
 //! must send none, so it looks up the accounts of those events at the relay instead.
 
 mod fault;
+mod gaps;
 mod storage;
 
 pub use fault::Fault;
@@ -35,6 +36,16 @@ pub enum Check<'a> {
     HostNotFound,
     /// A transient failure.
     Failed,
+}
+
+impl<'a> Check<'a> {
+    fn status_and_cursor(self) -> (Option<&'a str>, Option<u64>) {
+        match self {
+            Self::Reported(report) => (report.status.as_deref(), report.seq),
+            Self::HostNotFound => (None, Some(0)),
+            Self::Failed => (None, None),
+        }
+    }
 }
 
 /// What has happened since startup, which decides what may be sent.
@@ -136,6 +147,9 @@ pub struct Health {
     /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
+    /// A subscriber's cursor that got `FutureCursor`, until the relay reports its own.
+    rejected_cursor: Option<u64>,
+    firehose: gaps::Firehose,
     phase: Phase,
     /// Only a subscriber has prompted the checks. It may be a stranger, so they begin no fault.
     is_prompted: bool,
@@ -170,6 +184,14 @@ impl Health {
     pub fn notice(&self) -> Option<&'static str> {
         match self.verdict {
             _ if self.fault().is_some() => None,
+            _ if self.ahead_at.is_some() => Some(
+                "reports a cursor that is ahead of this PDS, as after a restore that was not marked, so it will skip \
+                 new posts. Run `highwater pds announce --force`, and then `highwater status` for the remedy",
+            ),
+            _ if self.rejected_cursor.is_some() => Some(
+                "may be the subscriber whose cursor was ahead of this PDS, as after a restore that was not marked. \
+                 To find out, run `highwater pds announce --force`",
+            ),
             Verdict::Unknown(Doubt::Inherited) => Some(
                 "has not reported what it has read since this PDS was upgraded or taken over. To find out whether it \
                  reads, run `highwater pds announce --force`",
@@ -185,6 +207,11 @@ impl Health {
             Verdict::Unknown(Doubt::Unreported) | Verdict::Asking { .. } => {
                 Some("does not report what it has read. `highwater pds check-relay` compares the accounts with it")
             }
+            _ if self.introduction.lacks_accounts() => Some(
+                "counts fewer accounts than are active here. It drops an account's posts if DID resolution fails or \
+                 names another PDS. Find the accounts with `highwater pds check-relay`, repair their resolution, and \
+                 run `highwater pds announce --resync`",
+            ),
             _ => None,
         }
     }
@@ -276,6 +303,10 @@ impl Health {
     /// Takes a check. `local` must be from after the response, or a relay that keeps up would seem to be ahead.
     /// `newest` is the last event's number, which is below `local.seq` if a restore has skipped numbers since.
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
+        let (status, cursor) = check.status_and_cursor();
+        if cursor.is_some_and(|cursor| cursor <= local.seq && self.has_passed_expired_events(cursor)) {
+            self.introduction.missed_events();
+        }
         self.introduction.checked(local, check);
         // With nothing to read, every number issued so far counts as checked.
         let latest = if newest == 0 { local.seq } else { newest };
@@ -288,12 +319,10 @@ impl Health {
             self.phase = Phase::Quiet;
         }
         self.needed = self.needed.min(newest);
-        let (status, cursor) = match check {
-            Check::Reported(report) => (report.status.as_deref(), report.seq),
-            Check::HostNotFound => (None, Some(0)),
-            Check::Failed => (None, None),
-        };
-        self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
+        self.find_rollback(local, check);
+        if let Check::Reported(report) = check {
+            self.introduction.compare_count(report, self.needed);
+        }
         if self.is_prompted && (self.ahead_at.is_some() || status == Some("banned")) {
             self.last_check = Response::Offline;
             self.wait = None;

@@ -9,7 +9,7 @@
 use super::cursors;
 use super::health::Check;
 use super::stored::{self, Entry};
-use super::{BUSY_MS, CRAWL_MS, DIAL_MS, Local, SETTLE_MS};
+use super::{BUSY_MS, CRAWL_MS, DIAL_MS, Local, Report, SETTLE_MS};
 use crate::account::{Account, AccountId, Position};
 use crate::identity::RESTORED;
 use crate::state::State;
@@ -111,6 +111,13 @@ struct Repeat {
     until: u64,
 }
 
+/// The active accounts, which a relay should count once it has read the event `seq`.
+#[derive(Debug, Clone, Copy, Default)]
+struct ExpectedCount {
+    accounts: u64,
+    seq: u64,
+}
+
 /// The announcement of the accounts to one relay.
 #[derive(Debug, Clone, Default)]
 pub struct Introduction {
@@ -119,6 +126,9 @@ pub struct Introduction {
     reach: Reach,
     /// The active and waiting accounts at startup. A relay that counts fewer has not read from the start.
     active_accounts: u64,
+    expected_count: ExpectedCount,
+    /// It has read the events of more active accounts than it counts.
+    is_short: bool,
     /// The count of subscriptions without a cursor at the last tick.
     joins_seen: u64,
     /// When the relay may have connected after a crawl request. Each time stays until a check from then on.
@@ -142,7 +152,7 @@ impl Introduction {
         let entry = stored::read(state, &Stage::name(url));
         let stage = match entry {
             Some(Entry { word: "inherited", .. }) => None,
-            Some(Entry { word: "known", number }) => Some(Stage::Known { accounts: number }),
+            Some(Entry { word: "known" | "short", number }) => Some(Stage::Known { accounts: number }),
             Some(Entry { word: "ahead", .. }) => Some(Stage::Ahead),
             Some(Entry { word: "claimed", .. }) => Some(Stage::Claimed),
             Some(_) => Some(Stage::New),
@@ -153,7 +163,8 @@ impl Introduction {
         let waiting = state.by_did_order().filter(|row| row.position().is_some() && is_waiting(state, row));
         let active_accounts = crate::boot::live(state).chain(waiting).count() as u64;
         let reads_restore = stage == Some(Stage::New) && cursors::is_unchecked_since_restore(state, url);
-        Self { stage, active_accounts, reads_restore, wants_check, ..Self::default() }
+        let is_short = entry.is_some_and(|entry| entry.word == "short");
+        Self { stage, active_accounts, is_short, reads_restore, wants_check, ..Self::default() }
     }
 
     /// The relay's last count of accounts, which outlasts a restart.
@@ -163,6 +174,38 @@ impl Introduction {
             Some(Stage::Known { accounts: accounts @ 1.. }) => Some(accounts),
             _ => None,
         }
+    }
+
+    /// Whether the relay has dropped the events of an active account, as it does if it cannot resolve the DID.
+    #[must_use]
+    pub fn lacks_accounts(&self) -> bool {
+        self.is_short
+    }
+
+    /// Takes the number of active accounts as of the event `newest`.
+    pub(super) fn expect_accounts(&mut self, accounts: u64, newest: u64) {
+        if accounts > self.expected_count.accounts {
+            self.expected_count.seq = newest;
+        }
+        self.expected_count.accounts = accounts;
+    }
+
+    /// Compares the relay's count with the active accounts. The cursor `needed` confirms every event, but a relay may
+    /// never report that one on a busy PDS.
+    pub(super) fn compare_count(&mut self, report: &Report, needed: u64) {
+        let Some(cursor) = report.seq else { return };
+        let ExpectedCount { accounts, seq } = self.expected_count;
+        if report.accounts.is_none_or(|count| count >= accounts) {
+            self.is_short = false;
+        } else if cursor >= seq.min(needed) && matches!(self.stage, Some(Stage::Known { .. })) {
+            self.is_short = true;
+        }
+    }
+
+    /// The relay has skipped events that no longer exist, so it needs every account again.
+    pub(super) fn missed_events(&mut self) {
+        self.stage = Some(Stage::New);
+        self.reads_restore = false;
     }
 
     /// Whether the relay has yet to hear of the accounts.
@@ -197,6 +240,7 @@ impl Introduction {
             Stage::New => Entry { word: "new", number: 0 },
             Stage::Ahead => Entry { word: "ahead", number: 0 },
             Stage::Claimed => Entry { word: "claimed", number: 0 },
+            Stage::Known { accounts } if self.is_short => Entry { word: "short", number: accounts },
             Stage::Known { accounts } => Entry { word: "known", number: accounts },
         };
         stored::change(state, Stage::name(url), entry)
@@ -290,6 +334,8 @@ impl Introduction {
             }
             _ => return false,
         }
+        // Its count means nothing until it has read this announcement.
+        self.expected_count = ExpectedCount::default();
         true
     }
 
@@ -310,7 +356,6 @@ impl Introduction {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::relay::Report;
     use crate::relay::health::Health;
     use crate::sequence::Seq;
 

@@ -1,5 +1,7 @@
 //! Runs the relay decisions against a model of indigo, with seeded writes, outages, strangers and restarts.
 
+mod gaps;
+
 use super::delivery::Finding;
 use super::health::{Check, Fault, Health};
 use super::{Crawl, Local, Monitor, Report, introduction};
@@ -29,6 +31,8 @@ enum Condition {
     WithoutMethods,
     /// It has stopped dialing, and reports `offline` until a crawl request.
     GaveUp,
+    /// It got `FutureCursor`, and reports `idle` until a crawl request.
+    Idle,
 }
 
 #[derive(Default)]
@@ -45,6 +49,8 @@ struct Relay {
     counted: BTreeSet<u64>,
     identities: BTreeSet<u64>,
     announcements: u32,
+    /// The accounts whose events it drops, because it cannot resolve their DIDs.
+    unresolved: BTreeSet<u64>,
 }
 
 #[derive(Default)]
@@ -57,6 +63,9 @@ struct World {
     monitor: Monitor,
     health: Health,
     joins: u64,
+    expired_through: usize,
+    future_cursor: u64,
+    lowest_cursor: u64,
     has_stranger: bool,
     strangers_send_cursors: bool,
     /// There has been no event and no crawl request since startup.
@@ -96,6 +105,8 @@ impl World {
         self.is_idle = true;
         self.monitor = Monitor::new(self.local().seq, false, false);
         (self.joins, self.has_stranger, self.relay.connection) = (0, false, None);
+        self.future_cursor = 0;
+        self.lowest_cursor = u64::MAX;
         self.tick_server();
         assert_eq!((self.health.fault(), self.requests), (fault, requests), "seed {}: a restart", self.seed);
     }
@@ -125,7 +136,7 @@ impl World {
     fn request_crawl(&mut self) {
         let result = self.crawl_result();
         self.is_idle = false;
-        if self.relay.condition == Condition::GaveUp {
+        if matches!(self.relay.condition, Condition::GaveUp | Condition::Idle) {
             self.relay.condition = Condition::Up;
         }
         self.relay.knows_host |= result == Crawl::Accepted;
@@ -137,7 +148,11 @@ impl World {
     fn tick_server(&mut self) {
         let (local, relay, empty) = (self.local(), &self.relay, Report::default());
         let (seq, accounts) = (Some(relay.reported as u64), Some(relay.counted.len() as u64));
-        let status = if relay.condition == Condition::GaveUp { "offline" } else { "active" };
+        let status = match relay.condition {
+            Condition::GaveUp => "offline",
+            Condition::Idle => "idle",
+            _ => "active",
+        };
         let full = Report { status: Some(status.into()), seq, accounts };
         let (check, report) = match relay.condition {
             Condition::Down => (Check::Failed, None),
@@ -147,6 +162,12 @@ impl World {
             _ if !relay.knows_host => (Check::HostNotFound, Some(&empty)),
             _ => (Check::Reported(&full), Some(&full)),
         };
+        if self.health.needs_future_cursor_check(local.now, self.future_cursor) {
+            self.requests += 1;
+            self.observe();
+            self.health.future_cursor_checked(local, self.future_cursor, check);
+            self.store();
+        }
         self.health.tick(local, local.seq);
         let is_scheduled = self.monitor.tick(local);
         if is_scheduled {
@@ -155,6 +176,7 @@ impl World {
         let is_introduction_due = self.health.introduction().tick(local, self.joins);
         if is_scheduled || self.health.is_check_due(local.now) {
             self.requests += 1;
+            self.observe();
             self.health.checked(local, local.seq, check);
             if let Some(report) = report {
                 self.monitor.reported(local, report);
@@ -191,6 +213,11 @@ impl World {
         self.store();
     }
 
+    fn observe(&mut self) {
+        self.health.observe_firehose(self.expired_through as u64, self.lowest_cursor);
+        self.health.introduction().expect_accounts(ACCOUNTS, self.state.sequence.durable);
+    }
+
     fn store(&mut self) {
         for value in self.health.unstored_values(&self.state, URL) {
             self.state.values.set(&value, self.state.newest);
@@ -203,12 +230,19 @@ impl World {
             matches!(relay.condition, Condition::Up | Condition::WithoutStatus | Condition::WithoutMethods);
         if !is_reading && relay.condition != Condition::Throttled {
             relay.connection = None;
+        } else if relay.cursor > newest {
+            relay.condition = Condition::Idle;
+            self.future_cursor = relay.cursor as u64;
         } else if relay.knows_host && relay.connection.is_none() {
-            relay.connection = Some(if relay.cursor > 0 { relay.cursor } else { newest });
+            relay.connection = Some(if relay.cursor > 0 { relay.cursor.max(self.expired_through) } else { newest });
+            self.lowest_cursor = self.lowest_cursor.min(relay.cursor as u64);
             self.joins += u64::from(relay.cursor == 0);
         }
         if let Some(read) = relay.connection.filter(|read| *read < newest && is_reading) {
             for &(account, is_announcement) in &self.events[read..] {
+                if relay.unresolved.contains(&account) {
+                    continue;
+                }
                 relay.counted.insert(account);
                 relay.identities.extend(is_announcement.then_some(account));
             }

@@ -25,3 +25,8 @@ pub(super) fn change(state: &State, name: String, entry: Entry<'_>) -> Option<Se
     let text = format!("[\"{}\",{}]", entry.word, entry.number);
     Some(ServerValue { name, bytes: text.into(), expires: None })
 }
+
+/// The empty value that deletes an entry, if there is one.
+pub(super) fn delete(state: &State, name: String) -> Option<ServerValue> {
+    read(state, &name).map(|_| ServerValue { name, bytes: bytes::Bytes::new(), expires: None })
+}

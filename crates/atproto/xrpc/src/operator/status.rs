@@ -176,7 +176,9 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
     let mut report = Announced::default();
     if resync {
         let resyncing = host.clone();
-        report = blocking(move || resync_all(&resyncing)).await?;
+        // A relay caches a failed or outdated DID resolution, and only `#identity` makes it resolve again at once.
+        let with_identity = operator.announcer.lacks_accounts();
+        report = blocking(move || resync_all(&resyncing, with_identity)).await?;
         let (frames, failed) = (report.frames, report.failed);
         tracing::info!(event = "resync", frames, failed, "announced all active accounts again");
     }
@@ -193,15 +195,16 @@ const FRAMES_EACH: u64 = 2;
 /// Accounts resynced concurrently, far fewer than would fill the write queue.
 const RESYNC_BATCH_MAX: usize = 256;
 
-fn resync_all(host: &Host) -> Announced {
+fn resync_all(host: &Host, with_identity: bool) -> Announced {
+    let send = if with_identity { Host::introduce } else { Host::resync };
     let live: Vec<(AccountId, String)> =
         host.state(|state| boot::live(state).map(|account| (account.id, account.did.to_string())).collect());
     let mut report = Announced::default();
     for some in live.chunks(RESYNC_BATCH_MAX) {
-        let waiting: Vec<_> = some.iter().map(|(account, _)| host.resync(*account)).collect();
+        let waiting: Vec<_> = some.iter().map(|(account, _)| send(host, *account)).collect();
         for ((_, did), waiting) in some.iter().zip(waiting) {
             match waiting.wait() {
-                Ok(()) => report.frames += FRAMES_EACH,
+                Ok(()) => report.frames += FRAMES_EACH + u64::from(with_identity),
                 // The account became inactive in the meantime and needs no resync.
                 Err(Refused::Turn(
                     StatusError::Inactive(_)

@@ -58,6 +58,8 @@ pub struct Context {
     /// The addresses of firehose subscribers.
     pub(crate) subscriber_addresses: SubscriberAddresses,
     pub(crate) joins_without_cursor: AtomicU64,
+    pub(crate) lowest_cursor: AtomicU64,
+    pub(crate) future_cursor: AtomicU64,
     /// The memory budget for request bodies, in KiB.
     pub(crate) bodies: Pool,
     /// Permits to parse large bodies.
@@ -111,6 +113,8 @@ impl Context {
             permits: Permits::new(options.stream.subscribers_max, options.stream.subscribers_per_address_max),
             subscriber_addresses: SubscriberAddresses::default(),
             joins_without_cursor: AtomicU64::new(0),
+            lowest_cursor: AtomicU64::new(u64::MAX),
+            future_cursor: AtomicU64::new(0),
             limits: Limits::new(options.rates.clone()),
             uploads: Pool::new(options.uploads_max, "uploads"),
             bodies: Pool::new(options.bodies_bytes_max >> 10, "bodies"),
@@ -159,6 +163,18 @@ impl Context {
     #[must_use]
     pub fn joins_without_cursor(&self) -> u64 {
         self.joins_without_cursor.load(Ordering::Acquire)
+    }
+
+    /// The lowest cursor of an accepted subscription: 0 for one without a cursor, and `u64::MAX` before the first.
+    #[must_use]
+    pub fn lowest_cursor(&self) -> u64 {
+        self.lowest_cursor.load(Ordering::Acquire)
+    }
+
+    /// The last cursor that got `FutureCursor`, or 0.
+    #[must_use]
+    pub fn future_cursor(&self) -> u64 {
+        self.future_cursor.load(Ordering::Acquire)
     }
 
     /// The number of firehose subscribers.

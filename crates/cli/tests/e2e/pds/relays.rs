@@ -298,9 +298,12 @@ fn relay_that_is_ahead_reads_after_the_advised_commands() {
     let mut server = start_with_relay(folder.path(), &relay, false);
     server.restart();
     read_until(&mut subscribe(&server, "?cursor=9000"), "FutureCursor");
-    status(&server).ok();
+    wait_for("the notice", || status(&server).ok().contains("ahead of this PDS").then_some(()));
+    server.kill();
+    server.restart();
+    assert!(status(&server).ok().contains("ahead of this PDS"));
     let account = create(&server, &[]);
-    let advice = wait_for("the problem", || relay_problem(&server));
+    let advice = wait_for("the problem", || relay_problem(&server).filter(|text| text.contains("--min-seq 5000")));
     status(&server).fails(5, &[]);
     assert_eq!(super::newest(&server), 3, "no cursor moves the sequence");
     let mut commands = advice.split('`').filter_map(|part| part.strip_prefix("highwater pds "));
@@ -434,6 +437,7 @@ fn check_relay_compares_revisions_and_statuses() {
     }
     respond(200, serde_json::json!({ "active": true, "rev": rev }));
     assert!(check(&[]).ok().contains("current"));
+    assert!(check(&[]).stderr.contains("only a `#sync` event"));
     check(&["nobody"]).fails(3, &["no account"]);
     assert!(relay.requests(0).is_some_and(|requests| requests.contains(&format!("repo did={}", account.query()))));
     assert_eq!(super::newest(&server), 3);
@@ -523,4 +527,22 @@ fn relay_that_catches_up_ends_a_stored_problem() {
     let _socket = subscribe(&server, "?cursor=1");
     wait_for("its end", || relay_problem(&server).is_none().then_some(()));
     assert_eq!(super::newest(&server), 3);
+}
+
+/// Regression: a relay that could not resolve a DID dropped the account's posts, and the status showed nothing.
+#[test]
+fn uncounted_account_is_a_notice_and_a_resync_sends_its_identity() {
+    let (folder, relay) = (folder(), Relay::start());
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    create(&server, &[]);
+    relay.respond_with(200, r#"{"status":"active","seq":3,"accountCount":0}"#);
+    wait_for("the announcement", || (super::newest(&server) == 6).then_some(()));
+    relay.respond_with(200, r#"{"status":"active","seq":6,"accountCount":0}"#);
+    wait_for("the notice", || status(&server).ok().contains("DID resolution").then_some(()));
+    let mut socket = subscribe(&server, "?cursor=6");
+    assert_eq!(operate(&server, &["announce", "--resync", "--yes"])["frames"], 3);
+    read_until(&mut socket, "#identity");
+    relay.respond_with(200, r#"{"status":"active","seq":9,"accountCount":1}"#);
+    wait_for("its end", || relay_problem(&server).is_none().then_some(()));
 }

@@ -160,6 +160,7 @@ impl Relays {
     }
 
     fn tick(&self, relay: &Relay, context: &Context) {
+        self.check_future_cursor(relay, context);
         // Read first, so that every counted subscription is already among the subscribers.
         let joins = context.joins_without_cursor();
         let local = self.local(context.subscribers() > 0);
@@ -177,7 +178,7 @@ impl Relays {
         let is_introduction_due = state.health.introduction().tick(local, joins);
         drop(state);
         if is_scheduled || is_health_due {
-            let needs_crawl = self.check(relay, local, is_scheduled);
+            let needs_crawl = self.check(relay, context, local, is_scheduled);
             if needs_crawl {
                 self.request_crawl(relay, local);
             }
@@ -202,6 +203,27 @@ impl Relays {
         }
         let health = relay.lock_state().health.clone();
         self.store(&relay.url, &health);
+    }
+
+    /// Finds out whether a cursor that got `FutureCursor` was this relay's.
+    fn check_future_cursor(&self, relay: &Relay, context: &Context) {
+        let cursor = context.future_cursor();
+        if !relay.lock_state().health.needs_future_cursor_check(self.clock.monotonic(), cursor) {
+            return;
+        }
+        let response = self.host_status(relay);
+        self.observe(relay, context);
+        let local = self.local(context.subscribers() > 0);
+        // Stored before it shows, so that no restart clears it.
+        let mut health = relay.lock_state().health.clone();
+        health.future_cursor_checked(local, cursor, response.check());
+        self.store(&relay.url, &health);
+        relay.lock_state().health.future_cursor_checked(local, cursor, response.check());
+    }
+
+    fn observe(&self, relay: &Relay, context: &Context) {
+        let mut relay_state = relay.lock_state();
+        self.host.state(|state| relay_state.health.observe(state, context.lowest_cursor()));
     }
 
     /// Tells a resting or unreported cursor from a stall without sending an event.
@@ -284,7 +306,11 @@ impl Relays {
     }
 
     fn introduce_accounts(&self, relay: &Relay, pending: &Introduction) -> Result<(), Refused> {
-        tracing::info!(event = "relay_new", relay = relay.url, "a new relay has connected; announcing the accounts");
+        tracing::info!(
+            event = "relay_new",
+            relay = relay.url,
+            "a relay is new or has missed events; announcing the accounts"
+        );
         for account in self.host.state(|state| pending.owed_accounts(state)) {
             match self.host.introduce(account).wait() {
                 Ok(()) => {}
@@ -353,8 +379,9 @@ impl Relays {
     }
 
     /// Calls `getHostStatus`. Returns whether to request a crawl, which only a check that the monitor scheduled does.
-    fn check(&self, relay: &Relay, local: Local, is_scheduled: bool) -> bool {
+    fn check(&self, relay: &Relay, context: &Context, local: Local, is_scheduled: bool) -> bool {
         let response = self.host_status(relay);
+        self.observe(relay, context);
         let (afterwards, newest) = self.after_response(local, &response);
         // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.
         let mut health = relay.lock_state().health.clone();
@@ -525,6 +552,10 @@ impl Announcer for Relays {
         }
         let describe = |relay: &Relay| Some(format!("the relay {} {}", relay.url, relay.lock_state().health.notice()?));
         self.relays.iter().filter_map(describe).collect()
+    }
+
+    fn lacks_accounts(&self) -> bool {
+        self.relays.iter().any(|relay| relay.lock_state().health.introduction().lacks_accounts())
     }
 
     fn look_up(&self, url: &str, did: &str) -> Option<Lookup> {

@@ -1,5 +1,6 @@
 //! Stores the verdict on a relay, so that it outlasts a restart or a change of leader.
 
+use super::gaps::Firehose;
 use super::{Cursor, Doubt, Health, Phase, Verdict};
 use crate::relay::cursors::{cursor_name, stored_cursor};
 use crate::relay::introduction::Introduction;
@@ -10,6 +11,11 @@ use crate::values::{SINGLE_USE, ServerValue};
 /// A restore deletes the value, and is the remedy: it announces every account above the relay's cursor.
 fn ahead_name(url: &str) -> String {
     format!("{SINGLE_USE}relay.{url}")
+}
+
+/// Holds the evidence of a rollback that is not yet a fault. A relay that got `FutureCursor` does not dial again.
+fn future_name(url: &str) -> String {
+    format!("{SINGLE_USE}relay-future.{url}")
 }
 
 fn stored_ahead(state: &State, url: &str) -> Option<u64> {
@@ -41,12 +47,19 @@ impl Health {
         } else {
             Cursor::Exact(confirmed)
         };
+        let future = stored::read(state, &future_name(url));
+        let future_cursor = |word| future.filter(|entry| entry.word == word).map(|entry| entry.number);
+        let ahead = stored_ahead(state, url);
+        let withheld = future_cursor("ahead");
         Self {
             verdict,
             cursor,
             newest,
             needed: newest,
-            ahead_at: stored_ahead(state, url),
+            ahead_at: ahead.or(withheld),
+            is_prompted: ahead.is_none() && withheld.is_some(),
+            rejected_cursor: future_cursor("rejected"),
+            firehose: Firehose { started_at: cursor.seq().map(|_| state.sequence.ceiling()), ..Firehose::default() },
             phase: if confirmed < newest || verdict == Verdict::Banned { Phase::Unchecked } else { Phase::Quiet },
             introduction: Introduction::load(state, url),
             ..Self::default()
@@ -58,6 +71,15 @@ impl Health {
     pub fn unstored(&self, state: &State, url: &str) -> Option<ServerValue> {
         let cursor = self.ahead().filter(|cursor| Some(*cursor) > stored_ahead(state, url))?;
         Some(ServerValue { name: ahead_name(url), bytes: cursor.to_string().into(), expires: None })
+    }
+
+    fn unstored_future(&self, state: &State, url: &str) -> Option<ServerValue> {
+        let name = future_name(url);
+        match (self.ahead_at, self.rejected_cursor) {
+            (Some(number), _) if self.is_prompted => stored::change(state, name, Entry { word: "ahead", number }),
+            (None, Some(number)) => stored::change(state, name, Entry { word: "rejected", number }),
+            _ => stored::delete(state, name),
+        }
     }
 
     /// Everything that must still be stored for [`Self::load`].
@@ -80,6 +102,10 @@ impl Health {
             }
         };
         let cursor = stored::change(state, cursor_name(url), Entry { word, number });
-        [self.unstored(state, url), cursor, self.introduction.unstored(state, url)].into_iter().flatten().collect()
+        let future = self.unstored_future(state, url);
+        [self.unstored(state, url), future, cursor, self.introduction.unstored(state, url)]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }

@@ -90,6 +90,12 @@ impl Connection {
         if verdict.is_err() {
             drop(self.run(timeout, async |objects| remove_probe(objects, &names).await));
         }
+        if let Err(Error::Unsafe { .. }) = verdict {
+            // A provider that loses races would pass the next start's check. Its record may be that of a directory above.
+            for folder in Path::new(prefix).ancestors() {
+                self.forget_probe(&folder.to_string_lossy(), timeout);
+            }
+        }
         let form = verdict?;
         self.begin_removal(names, timeout);
         self.form.get_or_init(|| form);
@@ -113,12 +119,7 @@ impl Connection {
             }
             Err(fault @ Fault::Unavailable(_)) => return Err(fault.into()),
             Ok(None) | Err(_) => {
-                let probed = self.require_conditions(prefix, timeout);
-                if let Err(Error::Unsafe { .. }) = probed {
-                    // A provider that loses races would pass the next check.
-                    self.forget_probe(prefix, timeout);
-                }
-                probed?;
+                self.require_conditions(prefix, timeout)?;
                 *self.unrecorded.locked() = Some(prefix.to_owned());
             }
         }

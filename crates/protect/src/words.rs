@@ -2,19 +2,13 @@
 
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::Retention;
-use std::fmt::Display;
 use std::sync::Mutex;
+
+pub use highwater_sqlite::capture::counted;
 
 /// There are no months, because a month has no whole number of days.
 const UNITS: [(&str, u64); 5] =
     [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1_000), ("millisecond", 1)];
-
-/// Such as `1 file` or `2 files`.
-#[must_use]
-pub fn counted(count: impl Display, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
-}
 
 /// Such as `1 day 12 hours`.
 #[must_use]

@@ -30,7 +30,8 @@ pub struct Found {
 pub struct Inventory {
     /// The size of them all.
     pub bytes: u64,
-    /// Where its slots and packs begin. A read downloads each of those whole.
+    /// Where its slots and packs begin. A read downloads each of those whole. It is empty if one is missing or cut short,
+    /// so that no reader skips the damage.
     pub starts: BTreeSet<Offset>,
 }
 
@@ -132,19 +133,29 @@ impl Log<'_> {
         let root = self.known_root().await?;
         let list = async |folder| self.list(&root.folder(folder), None, usize::MAX).await;
         let listings = future::try_join_all(FOLDERS.map(list)).await?;
-        let mut inventory = Inventory::default();
+        let bytes = listings.iter().flatten().map(|object| object.bytes).sum();
+        let mut objects = Vec::new();
         for (folder, listed) in FOLDERS.into_iter().zip(listings) {
-            inventory.bytes += listed.iter().map(|object| object.bytes).sum::<u64>();
             // Invariant 2: any other slot means nothing.
             let counts = |start: &u64| *start >= root.packed || root.kept_run(*start).is_some();
-            let starts = listed.iter().filter_map(|object| match folder {
-                SLOTS => parse_slot(&object.name).filter(counts),
-                PACKS => parse_pack(&object.name).map(|pack| pack.start),
-                _ => None,
-            });
-            inventory.starts.extend(starts.map(Offset));
+            for object in listed {
+                let start = match folder {
+                    SLOTS => parse_slot(&object.name).filter(counts),
+                    PACKS => parse_pack(&object.name).map(|pack| pack.start),
+                    _ => None,
+                };
+                let length = object.bytes.saturating_sub(self.sealer.overhead());
+                objects.extend(start.map(|start| (start, start.saturating_add(length))));
+            }
         }
-        Ok(inventory)
+        objects.sort_unstable();
+        let covered = objects
+            .iter()
+            .try_fold(root.retained, |covered, &(start, end)| (start <= covered).then_some(covered.max(end)));
+        if covered < Some(root.end) {
+            objects.clear();
+        }
+        Ok(Inventory { bytes, starts: objects.into_iter().map(|(start, _)| Offset(start)).collect() })
     }
 
     /// The streams at and below the prefix, sorted.

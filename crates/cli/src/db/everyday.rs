@@ -3,7 +3,7 @@
 use super::each::Page;
 use super::files;
 use super::renamed::without_old_names;
-use super::subject::{Member, Prefer, Subject, resolve};
+use super::subject::{Member, Prefer, Subject, guess_url, resolve, url_of};
 use super::times::Window;
 use super::{
     absolute, captured, connect_options, directory, each, history, remote, selection, status, verify, versions,
@@ -17,7 +17,7 @@ use highwater_client::code::Code;
 use highwater_protect::counted;
 use highwater_protect::names::stream_url;
 use std::ffi::OsString;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 fn file_of(member: &Member) -> &Path {
     member.file.as_deref().expect("each member of a path has a file")
@@ -42,6 +42,15 @@ pub(super) fn status(operand: &Operand, check: bool, nodes: Option<&Nodes>, json
     }
 }
 
+/// For a file that only `--files` protects: the URL of its directory, and its path there.
+fn as_stored_file(path: &Path) -> Option<(String, PathBuf)> {
+    let file = path.canonicalize().ok().filter(|file| file.is_file() && url_of(file).is_empty())?;
+    file.ancestors().find_map(|root| {
+        let url = highwater_protect::files::Status::of(root)?.url;
+        Some((url, file.strip_prefix(root).ok()?.to_owned()))
+    })
+}
+
 pub(super) fn history(
     operand: &Operand,
     limit: usize,
@@ -49,6 +58,11 @@ pub(super) fn history(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
+    if let Some((directory, path)) = as_stored_file(&operand.path)
+        && guess_url(&operand.url, nodes).is_none()
+    {
+        return versions::run(&OsString::from(directory).into(), &path, limit, until, nodes, json);
+    }
     let subject = resolve(operand, Prefer::Url, nodes)?;
     let database =
         |member: &Member, page: &mut Page| history::list(&member.url, limit, until, connect_options(nodes), page);

@@ -13,12 +13,18 @@ pub(super) fn explain(error: anyhow::Error, url: &str, at: Option<Millis>, nodes
     if at.is_none() || exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
         return error;
     }
-    let Some(oldest) = find(url, nodes).unwrap_or_default().filter(|oldest| Some(oldest.whole) > at) else {
+    let Some(oldest) = find(url, nodes).unwrap_or_default().filter(|oldest| Some(oldest.first) > at) else {
         return error;
     };
     let [first, whole] = [oldest.first, oldest.whole].map(|time| times::show(Some(time)).unwrap_or_default());
-    let part = if first == whole { String::new() } else { format!("Only a part was stored at {first}. ") };
-    exit::with_advice(&error, &format!("{part}The oldest time that can be restored whole is {whole}"))
+    let later = if first == whole {
+        String::new()
+    } else {
+        format!(
+            ". That lacks the databases or files that were first stored in the next minute. To get those too, use {whole}"
+        )
+    };
+    exit::with_advice(&error, &format!("The oldest time that can be restored is {first}{later}"))
 }
 
 struct Oldest {

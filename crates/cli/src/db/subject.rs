@@ -52,18 +52,23 @@ pub(super) struct Member {
 pub(super) fn resolve(operand: &Operand, prefer: Prefer, nodes: Option<&Nodes>) -> Result<Subject> {
     let Operand { path, url } = operand;
     let options = Options { nodes: nodes.cloned(), ..Options::default() };
-    let guess_url = || at_url(url, &Options { timeout: GUESS_TIMEOUT, ..options.clone() }, |_, _| ()).ok().flatten();
     let as_url =
         || Ok(at_url(url, &options, list::warn_of_failure)?.unwrap_or_else(|| Subject::database(None, url.clone())));
     match prefer {
         _ if operand.is_whole_url() => as_url(),
-        Prefer::Path if may_be_stream(path) => guess_url().map_or_else(|| at_path(path), Ok),
+        Prefer::Path if may_be_stream(path) => guess_url(url, nodes).map_or_else(|| at_path(path), Ok),
         Prefer::Path => at_path(path),
         Prefer::Url => match at_path(path) {
-            Ok(local) if local.is_directory || !local.url.is_empty() => Ok(guess_url().unwrap_or(local)),
+            Ok(local) if local.is_directory || !local.url.is_empty() => Ok(guess_url(url, nodes).unwrap_or(local)),
             _ => as_url(),
         },
     }
+}
+
+/// What is stored at the URL of an argument that is more likely a path.
+pub(super) fn guess_url(url: &str, nodes: Option<&Nodes>) -> Option<Subject> {
+    let options = Options { nodes: nodes.cloned(), timeout: GUESS_TIMEOUT, ..Options::default() };
+    at_url(url, &options, |_, _| ()).ok().flatten()
 }
 
 /// Whether it looks like a stream's path, and cannot be a file's.
@@ -93,7 +98,7 @@ fn at_path(path: &Path) -> Result<Subject> {
     Ok(Subject { path: Some(root), url, is_directory: true, has_files, members })
 }
 
-fn url_of(file: &Path) -> String {
+pub(super) fn url_of(file: &Path) -> String {
     bound_to(&*disk(), &captured::bound(file)).ok().flatten().map(|binding| binding.url).unwrap_or_default()
 }
 

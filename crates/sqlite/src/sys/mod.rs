@@ -7,6 +7,7 @@
 //! - `permissions`: owner and mode of the files beside a database
 //! - `spawn`: threads inside the application's process
 //! - `stdio`: keeping files off closed standard descriptors
+//! - `words`: plurals in messages
 
 pub mod ffi;
 pub(crate) mod fork_generation;
@@ -15,3 +16,4 @@ pub(crate) mod json_file;
 pub mod permissions;
 pub mod spawn;
 pub(crate) mod stdio;
+pub(crate) mod words;

@@ -159,7 +159,7 @@ fn print_files(files: &highwater_protect::files::Status) {
     // Only a run that is keeping up has counted what it has yet to send.
     if files.pending_count > 0 || (files.running && files.condition.is_none()) {
         println!("{stored} stored, {} pending", files.pending_count);
-    } else {
+    } else if files.paths > 0 {
         println!("{stored} stored");
     }
     for name in &files.pending {

@@ -1,6 +1,7 @@
 //! The part of a database's status that decides whether the database is protected.
 
 use crate::local::engine::status_page::{CaptureStatus, Status};
+use crate::sys::words::counted;
 use highwater_client::code::{Code, Coded};
 use std::collections::VecDeque;
 use std::fmt::Display;
@@ -126,7 +127,7 @@ fn trouble(status: &Status, is_open: bool) -> Option<Condition> {
     }
     if !is_open {
         let pending = status.commits.pending;
-        let message = format!("{pending} commit(s) are unsent, and no process is sending them");
+        let message = format!("no process is sending its {}", counted(pending, "unsent commit"));
         return if pending > 0 { Some(Condition::verbatim(Code::Stalled, message)) } else { None };
     }
     match (status.replication.condition, &status.replication.last_error) {

@@ -9,8 +9,6 @@ use highwater_base::{Millis, Offset};
 use std::collections::BTreeSet;
 use std::io;
 
-/// Where any read downloads a whole object, these lengths of the tail are tried before [`TAIL_BYTES`].
-const SHORT_TAIL_BYTES: [u64; 4] = [1, 256, 4 << 10, 64 << 10];
 /// A header, a nonce and a lineage.
 const CLAIM_BYTES: u64 = HEADER_BYTES as u64 + 32;
 const FIRST_COMMIT: u64 = 1;
@@ -83,11 +81,13 @@ struct Tail<'a> {
 impl Tail<'_> {
     /// Adds what its commits show.
     fn describe(&self, description: &mut Description) -> io::Result<()> {
-        let short = if self.starts.is_empty() { &[][..] } else { &SHORT_TAIL_BYTES };
+        let [near, far] =
+            TAIL_BYTES.map(|length| Offset(self.stored.next.0.saturating_sub(length)).max(self.start.offset));
+        let object_at = |at: Offset| self.starts.range(self.start.offset..=at).next_back().copied().unwrap_or(at);
+        // The object before these may be large, and is needed only if they hold no commit.
+        let small_objects = self.starts.range(near..).next().copied().filter(|start| *start < self.stored.next);
         let (mut from, mut tail) = (self.stored.next, Vec::new());
-        for &length in short.iter().chain(&TAIL_BYTES) {
-            let wanted = Offset(self.stored.next.0.saturating_sub(length));
-            let earlier = self.starts.range(..=wanted).next_back().copied().unwrap_or(wanted).max(self.start.offset);
+        for earlier in small_objects.into_iter().chain([near, far].map(object_at)) {
             tail.splice(..0, self.stored.read_range(earlier, from)?);
             from = earlier;
             let first = if from == self.start.offset { Some(self.start) } else { first_boundary(from, &tail) };
@@ -105,7 +105,7 @@ impl Tail<'_> {
                 Some(commit) => description.last = Some((commit.lsn, commit.time)),
                 None if first == self.start => {}
                 // The record that begins here is incomplete.
-                None if short.contains(&length) => continue,
+                None if from > near => continue,
                 None => description.last = Some((first.lsn, None)).filter(|_| first.lsn > 0),
             }
             description.database_bytes = last.database_bytes.or(description.database_bytes);

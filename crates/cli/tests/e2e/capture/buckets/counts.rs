@@ -260,3 +260,41 @@ fn description_reads_only_the_ends_of_a_first_upload() {
     machine.sql("app.db", &insert(2)).ok();
     check(2, 3, MB);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn description_does_not_skip_a_lost_or_corrupt_commit() {
+    for (bytes, is_lost) in [(1, false), (1, true), (6 * MB, true)] {
+        let machine = Machine::with_directory();
+        upload(&machine, bytes);
+        if bytes < MB {
+            machine.sql("app.db", &insert(2)).ok();
+        }
+        let url = machine.run(&["db", "status", "URL", "--json"]).json()["url"].take();
+        let folders = fs::read_dir(url.as_str().unwrap().trim_start_matches("file://")).unwrap();
+        let log = folders.map(|entry| entry.unwrap().path().join("log")).find(|log| log.exists()).unwrap();
+        let mut slots = Vec::from_iter(fs::read_dir(log).unwrap().map(|entry| entry.unwrap().path()));
+        slots.sort();
+        let middle = &slots[slots.len() - 2];
+        if is_lost {
+            fs::remove_file(middle).unwrap();
+        } else {
+            fs::write(middle, vec![1; fs::read(middle).unwrap().len()]).unwrap();
+        }
+        machine.run(&["db", "status", "URL"]).fails(1, &["cannot read"]);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn failed_probe_of_a_stream_below_ends_an_earlier_pass() {
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    let has_record = || bucket.control(json!({}))["objects"].to_string().contains(".conditions-passed");
+    machine.run(&["protect", "URL", "data/", "--", SHELL, "data/a.db", CREATE]).ok();
+    assert!(has_record());
+    bucket.control(json!({ "conditions": "ignored" }));
+    let url = machine.run(&["db", "status", "data/a.db", "--json"]).json()["url"].take();
+    machine.run(&["protect", url.as_str().unwrap(), "other.db", "--", "true"]).fails(2, &["cannot hold a database"]);
+    assert!(!has_record());
+}

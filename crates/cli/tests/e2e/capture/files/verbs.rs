@@ -114,3 +114,11 @@ fn a_name_with_brackets_is_not_taken_for_another_file() {
     place.run("restore URL copy/ --only 'photo[1].jpg'").fails(3, &["add --at"]);
     place.run("status data/photo1.jpg").fails(3, &["highwater ls"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn history_takes_the_local_path_of_a_stored_file() {
+    let (place, _) = album(Kind::Folder);
+    let expected = place.run("db history URL --only media/a.txt --json").json();
+    assert_eq!(place.run("db history data/media/a.txt --json").json(), expected);
+}

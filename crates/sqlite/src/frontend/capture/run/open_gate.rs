@@ -4,6 +4,7 @@ use super::queue::Shared;
 use crate::frontend::capture::context::Context;
 use crate::frontend::capture::health::Condition;
 use crate::sys::guard::lock;
+use crate::sys::words::counted;
 use highwater_base::{Millis, rfc3339};
 use highwater_client::code::Code;
 use std::fs;
@@ -18,7 +19,8 @@ impl Condition {
         let since = rfc3339::format(since);
         let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
         let text = format!(
-            "responses have passed since {since}, and {pending_commits} commit(s) exist only on this disk{cause}"
+            "responses have passed since {since}, with {} only on this disk{cause}",
+            counted(pending_commits, "commit")
         );
         Self::coded(Code::GateOpen, text)
     }

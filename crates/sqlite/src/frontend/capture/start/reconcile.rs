@@ -12,6 +12,7 @@ use crate::frontend::capture::mirror::state::{State, modified_ns};
 use crate::frontend::capture::mirror::{self, Mirror};
 use crate::frontend::capture::recovery;
 use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
+use crate::sys::words::counted;
 use highwater_client::code::{Class, Code, Coded as _};
 
 pub(in crate::frontend::capture) enum Plan {
@@ -188,8 +189,8 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
     mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
     if !difference.pages.is_empty() {
         context.notice(format!(
-            "{} page(s) changed while it was not captured, and are commit {}; {} undoes that",
-            difference.pages.len(),
+            "{} changed while it was not captured, which is now commit {}; {} undoes that",
+            counted(difference.pages.len(), "page"),
             before + 1,
             advice::rollback(&mirror.engine.binding().url, before)
         ));

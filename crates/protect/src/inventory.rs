@@ -1,7 +1,7 @@
 //! What a directory holds, for commands that look at it from outside. They walk it as `protect` does.
 
 use crate::error::Error;
-use crate::files::Status;
+use crate::files::{Remembered, Status};
 use crate::names::stream_url;
 use crate::tree::classify::{CAPTURE_SUFFIX, DIRECTORY_RECORD, with_suffix};
 use crate::tree::exclude::Exclusions;
@@ -102,6 +102,8 @@ pub struct Inventory {
     pub files: Option<Status>,
     /// Why a directory as a whole is not protected.
     pub condition: Option<String>,
+    /// `--exclude` leaves out a database, with or without a stream.
+    pub has_excluded_database: bool,
 }
 
 impl Inventory {
@@ -109,8 +111,8 @@ impl Inventory {
     /// # Errors
     /// The directory cannot be read.
     pub fn of(directory: &Path) -> Result<Self, Error> {
-        let mut found =
-            Tree::new(OsFiles::default(), directory.canonicalize()?, &Exclusions::default()).scan(&|_| false)?;
+        let directory = directory.canonicalize()?;
+        let mut found = Tree::new(OsFiles::default(), directory.clone(), &Exclusions::default()).scan(&|_| false)?;
         found.captured.retain(|file| !is_left_by_move(file));
         let roots = protected_roots(found.captured.union(&found.databases));
         // `None` outside any protected directory.
@@ -122,6 +124,23 @@ impl Inventory {
         inventory.condition = roots.values().find_map(|record| record.condition.clone());
         let is_excluded = |file: &PathBuf| is_left_out(file) == Some(true) && !is_running(file);
         inventory.excluded = found.captured.into_iter().filter(is_excluded).collect();
+        let of_files = directory.ancestors().find_map(|root| Some((root, Remembered::exclusions(root)?)));
+        let is_unstored = |path: &Path| {
+            of_files
+                .as_ref()
+                .is_some_and(|(root, excluded)| path.strip_prefix(root).is_ok_and(|it| excluded.matches(root, it)))
+        };
+        let is_skipped = |file: &PathBuf| is_left_out(file).unwrap_or_else(|| is_unstored(file));
+        inventory.has_excluded_database =
+            !inventory.excluded.is_empty() || found.databases.difference(&inventory.replicated).any(is_skipped);
+        // The verdict of the files above must not pass for that of a folder of which they store nothing.
+        let is_subfolder = of_files.as_ref().is_some_and(|(root, _)| *root != directory);
+        let mut paths = found.uncovered.keys().chain(&found.databases).peekable();
+        let is_all_unstored =
+            is_unstored(&directory) || (paths.peek().is_some() && paths.all(|path| is_unstored(path)));
+        if is_subfolder && is_all_unstored && inventory.replicated == inventory.excluded {
+            inventory.condition = Some(format!("--exclude leaves out everything in {}", directory.display()));
+        }
         let databases = found.databases.into_iter().map(|file| (file, Uncovered::NoStream));
         for (path, mut reason) in found.uncovered.into_iter().chain(databases) {
             match is_left_out(&path) {
@@ -133,7 +152,7 @@ impl Inventory {
             }
             inventory.uncovered.insert(path, reason);
         }
-        inventory.files = directory.canonicalize()?.ancestors().find_map(Status::checked);
+        inventory.files = directory.ancestors().find_map(Status::checked);
         if inventory.files.is_some() {
             // The catalog also has the SQLite files that capture has not taken.
             inventory.uncovered.retain(|path, reason| match reason {

@@ -94,6 +94,12 @@ fn at_path(path: &Path) -> Result<Subject> {
     let shared = if urls.all(|url| url == first) { first } else { None };
     let files_url = highwater_protect::files::Status::of(&root).map(|status| status.url);
     let has_files = files_url.is_some();
+    if members.is_empty() && !has_files {
+        eprintln!(
+            "highwater: warning: {} has no database, so this does nothing. For its files, name the whole protected directory",
+            root.display()
+        );
+    }
     let url = files_url.unwrap_or_else(|| shared.unwrap_or_default().to_owned());
     Ok(Subject { path: Some(root), url, is_directory: true, has_files, members })
 }

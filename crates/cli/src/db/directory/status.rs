@@ -91,8 +91,13 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
         println!("{}", reason.as_deref().unwrap_or_default());
     } else {
         let has_others = uncovered.iter().any(|(_, reason)| reason.is_gap() || *reason == Uncovered::NotNamed);
-        let protected =
-            if has_others { "every database that has a stream is protected" } else { "every database is protected" };
+        let protected = if has_others {
+            "every database that has a stream is protected"
+        } else if inventory.has_excluded_database {
+            "every database is protected, except those that --exclude leaves out"
+        } else {
+            "every database is protected"
+        };
         println!("{}", reason.as_deref().unwrap_or(protected));
         print_databases(&rows)?;
         if let Some(files) = &inventory.files {
@@ -161,6 +166,9 @@ fn print_files(files: &highwater_protect::files::Status) {
         println!("{stored} stored, {} pending", files.pending_count);
     } else if files.paths > 0 {
         println!("{stored} stored");
+    }
+    if !files.running && !files.closed {
+        println!("the last run did not end in order, so changed files may be unsent. The next start here sends them");
     }
     for name in &files.pending {
         println!("  {name} is pending");

@@ -164,3 +164,16 @@ fn status_counts_no_pending_files_after_a_stop() {
     write(&place, "data/unsent", "tea");
     assert!(!place.run("status data").ok().contains("0 pending"));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn status_tells_a_kill_from_a_stop_that_has_stored_its_files() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/photo", "tea");
+    place.run("protect --files URL data/ -- true").ok();
+    assert!(!place.run("status data").ok().contains("may be unsent"));
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    drop(gated);
+    assert!(place.run("status data").ok().contains("may be unsent"));
+}

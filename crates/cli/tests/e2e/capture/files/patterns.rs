@@ -151,3 +151,19 @@ fn a_negated_path_is_not_left_out() {
     place.sql(start, "data/main.db", CREATE).fails(0, &["brings no path back", "`--exclude /.env`"]);
     assert_eq!(listed(&place, "URL"), "main.db");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_excluded_folder_is_not_called_protected() {
+    for pattern in ["private", "data/private", "private/*"] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/media/photo", "tea");
+        write(&place, "data/private/key", "secret");
+        stock_write(&place.path("data/private/p.db"), CREATE);
+        let _running = place.sidecar(&format!("--files --exclude '{pattern}' URL data/"));
+        wait_for("the verdict", || (place.run("status data/media --check").status == 0).then_some(()));
+        place.run("status data/private --check").fails(5, &["--exclude leaves out"]);
+        assert!(place.run("status data --check").ok().contains("except those that --exclude leaves out"));
+        place.run("db retention data/media 90d").fails(0, &["warning", "whole protected directory"]);
+    }
+}

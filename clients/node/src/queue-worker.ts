@@ -58,6 +58,7 @@ interface Running {
   message: LeasedMessage;
   controller: AbortController;
   leaseSeconds: number;
+  renewedAt: number;
   leasedUntil: number;
   extendAt: number;
   timeoutAt: number;
@@ -65,6 +66,10 @@ interface Running {
   cancellation?: Settlement;
   /** It waits for its inbox's write lock, for replication or to run alone, not for its handler. */
   waiting?: boolean;
+  /** It may have crashed a worker, and the other workers of this process are not paused for it. */
+  mayShare: boolean;
+  /** Whether the server has its lease marked as shared, so that a crash costs it no attempt. Undefined if that is unknown. */
+  markedShared?: boolean;
 }
 
 interface Settings {
@@ -92,6 +97,8 @@ function describe(error: unknown): string {
 }
 
 export class QueueWorker {
+  /** A crash ends every worker of a process, so they take turns to run a job alone. */
+  static readonly #workers = new Set<QueueWorker>();
   readonly #stop = new AbortController();
   /** Ends every request when `run` returns. */
   readonly #ended = new AbortController();
@@ -107,6 +114,8 @@ export class QueueWorker {
   #slotsUsed = 0;
   /** After a job that ran alone, the other jobs of the same crash probably come next. */
   #ranAlone = false;
+  #receiving = false;
+  #hasTurn = false;
   #onSlotFreed = (): void => {};
   #settings?: Settings;
   #settingsReadAt = 0;
@@ -138,7 +147,9 @@ export class QueueWorker {
     signal?.addEventListener("abort", stop);
     const forgetSigterm = handleSigterm ? onSigterm(stop) : undefined;
     const timer = setInterval(() => this.tick(), TICK_MS);
+    QueueWorker.#workers.add(this);
     await Promise.race([this.drain(), once(this.#ended.signal, "abort")]);
+    QueueWorker.#workers.delete(this);
     this.#ended.abort();
     clearInterval(timer);
     forgetSigterm?.();
@@ -240,21 +251,33 @@ export class QueueWorker {
   }
 
   /** Resolves for each job whether its lease was still valid, or could be retaken. */
-  private async settleOrRetake(batch: Settlement[], given: Retries, failures = 0): Promise<boolean[]> {
+  private async settleOrRetake(batch: Settlement[], given: Retries, failures = 0, shared: boolean[] = []): Promise<boolean[]> {
     const leaseSeconds = this.options.leaseSeconds ?? this.#settings?.leaseSeconds ?? Infinity;
     // A node that hangs must leave time for another before the lease ends.
     const retries = { ...given, failoverMs: this.extensionIntervalMs(leaseSeconds) * 2 ** failures };
     const messages = batch.map(({ message }) => message as LeasedMessage);
     // An extension may retake a message meanwhile. With the same old token, both get the same new one.
     const leases = messages.map(({ lease }) => lease);
-    const results = await settle(this.transport, batch, retries);
-    if (!this.#settings?.retakeSeconds) return results;
+    const marked = (one: Settlement, index: number): Settlement => (shared[index] ? { ...one, message: `${messages[index].lease}.shared` } : one);
+    const results = await settle(this.transport, batch.map(marked), retries);
+    if (!this.#settings?.retakeSeconds || results.every(Boolean)) return results;
+    const jobs = new Map([...this.#running].map((job) => [job.message, job]));
+    for (const [index, message] of messages.entries()) {
+      const job = jobs.get(message);
+      // A new primary holds retakes until a hung one is fenced, and delivers nothing for this long.
+      if (job && !results[index]) job.leasedUntil = Math.max(job.leasedUntil, job.renewedAt + this.#settings.retakeSeconds * 1000);
+    }
     for (const [index, message] of messages.entries()) {
       if (results[index] || this.#cancelled.has(message)) continue;
       const lease = await retake(this.transport, { ...message, lease: leases[index] }, leaseSeconds, retries);
       if (lease === undefined) continue;
       message.lease = lease;
-      [results[index]] = await settle(this.transport, [batch[index]], retries);
+      const job = jobs.get(message);
+      if (job) {
+        job.renewedAt = performance.now();
+        job.leasedUntil = job.renewedAt + leaseSeconds * 1000;
+      }
+      [results[index]] = await settle(this.transport, [marked(batch[index], index)], retries);
     }
     return results;
   }
@@ -283,7 +306,13 @@ export class QueueWorker {
         await pause(TICK_MS, signal);
         continue;
       }
+      if (this.isPaused()) {
+        await pause(TICK_MS, signal);
+        receivedAt = performance.now();
+        continue;
+      }
       try {
+        this.#receiving = true;
         const { received, withheld } = await this.receive(this.#ranAlone ? 1 : Math.min(this.#concurrency - used, BATCH_MAX));
         if (received > 0 || !this.options.untilEmpty) {
           receivedAt = performance.now();
@@ -307,6 +336,9 @@ export class QueueWorker {
         if (!(error instanceof QueueError && error.transient)) throw error;
         this.report(error);
         await pause(error.retryAfterMs, signal);
+      } finally {
+        this.#receiving = false;
+        this.#hasTurn = false;
       }
     }
   }
@@ -330,7 +362,12 @@ export class QueueWorker {
     const leaseSeconds = this.options.leaseSeconds ?? this.#settings.leaseSeconds;
     const waitSeconds = untilEmpty ? 0 : POLL_SECONDS;
     const request = { max, waitSeconds, leaseSeconds, groups };
-    const { messages, withheld, runAlone, aloneSeconds } = await receive(this.transport, request, retries, this.#receiveIdPrefix);
+    const isShared = this.others().length > 0;
+    const idPrefix = this.#receiveIdPrefix + (isShared ? "shared/" : "");
+    const { messages, withheld, runAlone, aloneSeconds } = await receive(this.transport, request, retries, idPrefix);
+    const mayStart = !this.isPaused();
+    // A server that sends no limit may reject a marked token.
+    const mayShare = Boolean(aloneSeconds);
     const now = performance.now();
     let alone: Running | undefined;
     for (const message of messages) {
@@ -338,14 +375,17 @@ export class QueueWorker {
         message,
         controller: new AbortController(),
         leaseSeconds,
+        renewedAt: now,
         leasedUntil: now + leaseSeconds * 1000,
         extendAt: now + this.extensionIntervalMs(leaseSeconds),
         timeoutAt: now + (timeoutSeconds ?? Infinity) * 1000,
+        mayShare,
+        markedShared: mayShare && isShared,
       };
       this.#slotsUsed += 1;
       this.#running.add(job);
-      if (runAlone.length === 0) this.start(job);
-      else if (message.id === runAlone[0]) alone = job;
+      if (mayStart && runAlone.length === 0) this.start(job);
+      else if (mayStart && message.id === runAlone[0]) alone = job;
       // If it waited here, the other job's crash would cost it an attempt.
       else this.finish(job, { message, op: "release" });
     }
@@ -370,19 +410,47 @@ export class QueueWorker {
     };
     log("may have crashed a worker; pausing receives to run it alone");
     progress.setWaiting(true);
-    if (!(await this.drainTo(1, limitMs))) log("starts beside jobs that are still running");
+    this.#hasTurn = true;
+    const { mayShare } = job;
+    await this.awaitMark(job);
+    const isAlone = (): boolean => this.#slotsUsed <= 1 && this.others().every((other) => !other.#receiving && other.#slotsUsed === 0);
+    if (!(await this.until(() => isAlone() || this.#stop.signal.aborted, limitMs))) log("starts beside jobs that are still running");
+    if (isAlone()) job.mayShare = false;
+    await this.awaitMark(job);
     progress.setWaiting(false);
     this.start(job);
-    if (!(await this.drainTo(0, limitMs))) log("or an earlier one is still running; resuming receives");
+    if (!(await this.until(() => this.#slotsUsed === 0, limitMs))) log("or an earlier one is still running; resuming receives");
+    job.mayShare = mayShare;
+    await this.awaitMark(job);
   }
 
-  /** Resolves whether the slots in use fell to `slots` in time. */
-  private async drainTo(slots: number, limitMs: number): Promise<boolean> {
+  private others(): QueueWorker[] {
+    return [...QueueWorker.#workers].filter((worker) => worker !== this);
+  }
+
+  private isPaused(): boolean {
+    return this.others().some((other) => other.#hasTurn);
+  }
+
+  private isShared(job: Running): boolean {
+    return job.mayShare && this.others().length > 0;
+  }
+
+  /** Waits until an extension has told the server whether other workers' jobs may run beside this one. */
+  private async awaitMark(job: Running): Promise<void> {
+    while (this.#running.has(job) && !job.cancellation && job.markedShared !== this.isShared(job)) {
+      if (job.extendAt !== Infinity) job.extendAt = performance.now();
+      await pause(TICK_MS);
+    }
+  }
+
+  /** Resolves whether the condition became true in time. */
+  private async until(condition: () => boolean, limitMs: number): Promise<boolean> {
     const deadline = performance.now() + limitMs;
-    while (this.#slotsUsed > slots && performance.now() < deadline && !this.#ended.signal.aborted) {
+    while (!condition() && performance.now() < deadline && !this.#ended.signal.aborted) {
       await Promise.race([this.slotFreed(), pause(TICK_MS)]);
     }
-    return this.#slotsUsed <= slots;
+    return condition();
   }
 
   private tick(): void {
@@ -414,22 +482,28 @@ export class QueueWorker {
 
   private async extend(jobs: Running[]): Promise<void> {
     const requestedAt = performance.now();
-    for (const job of jobs) job.extendAt = Infinity;
+    const shared = jobs.map((job) => this.isShared(job));
+    for (const [index, job] of jobs.entries()) {
+      job.extendAt = Infinity;
+      if (job.markedShared !== shared[index]) job.markedShared = undefined;
+    }
     const extensions = jobs.map(({ message, leaseSeconds }): Settlement => ({ message, op: "extend", leaseSeconds }));
     try {
       // One attempt, so that no retry outlives the jobs. A later tick repeats it.
-      const results = await this.settleOrRetake(extensions, { signal: AbortSignal.abort(), cancel: this.#ended.signal }, this.#failedExtensions);
+      const results = await this.settleOrRetake(extensions, { signal: AbortSignal.abort(), cancel: this.#ended.signal }, this.#failedExtensions, shared);
       this.#failedExtensions = 0;
       for (const [index, job] of jobs.entries()) {
         if (results[index]) {
-          job.leasedUntil = requestedAt + job.leaseSeconds * 1000;
+          job.markedShared = shared[index];
+          job.renewedAt = Math.max(job.renewedAt, requestedAt);
+          job.leasedUntil = job.renewedAt + job.leaseSeconds * 1000;
           job.extendAt = requestedAt + this.extensionIntervalMs(job.leaseSeconds);
         } else if (this.#running.has(job)) this.cancel(job, "AbortError", "the lease was lost");
       }
     } catch (error) {
       this.#failedExtensions += 1;
       if (jobs.some((job) => this.#running.has(job))) this.report(error);
-      for (const job of jobs) job.extendAt = performance.now() + Math.min(job.leaseSeconds * 100, 1000);
+      for (const job of jobs) job.extendAt = requestedAt + Math.min(job.leaseSeconds * 100, 1000);
     }
   }
 

@@ -9,6 +9,7 @@ import { ADVICE, URL_SETTING, explainTls, readToken, trust } from "./settings.js
 export const WAIT_SECONDS = 5;
 
 const TIMEOUT_MS = 2000 * WAIT_SECONDS;
+const PROBE_MS_MAX = 1000;
 
 export const TOKENS = "/v1/tokens";
 
@@ -104,7 +105,24 @@ export class Transport {
       const now = performance.now();
       if (error.status === 0 && now - began > timeoutMs / 2) this.#hungUntil.set(current, now + TIMEOUT_MS);
       if (this.#current === current) this.#current = this.nextAfter(current, now);
+      if (timeoutMs < TIMEOUT_MS && !signal?.aborted) await this.skipHungNode(Math.min(timeoutMs / 4, PROBE_MS_MAX), signal);
       throw error;
+    }
+  }
+
+  /** A follower fails while its primary hangs. If that is the next node, a second timeout would end the lease. */
+  private async skipHungNode(timeoutMs: number, cancel?: AbortSignal): Promise<void> {
+    if (this.#servers.length < 3) return;
+    const current = this.#current;
+    const server = this.#servers[current];
+    try {
+      await within(timeoutMs, server, (signal) => this.exchange(server, undefined, "GET", "/healthz", undefined, signal), cancel);
+    } catch (error) {
+      // Any response shows that the node runs.
+      if (!(error instanceof QueueError) || error.status !== 0 || cancel?.aborted) return;
+      const now = performance.now();
+      this.#hungUntil.set(current, now + TIMEOUT_MS);
+      if (this.#current === current) this.#current = this.nextAfter(current, now);
     }
   }
 

@@ -32,10 +32,10 @@ async function startNode(context, rejections = 0) {
 }
 
 /** The worker's node stops responding when its job starts. */
-async function workOnce(hung, other, jobMs) {
+async function workOnce(hung, other, jobMs, { leaseSeconds = LEASE_SECONDS, between = [] } = {}) {
   const name = randomUUID();
   const direct = new Queue(name, { token });
-  await direct.create({ leaseSeconds: LEASE_SECONDS });
+  await direct.create({ leaseSeconds });
   await direct.send("job");
   const stop = new AbortController();
   const cancellations = [];
@@ -45,7 +45,7 @@ async function workOnce(hung, other, jobMs) {
     cancellations.push(signal.aborted);
     stop.abort();
   };
-  await new Queue(name, { token, url: hung.url, nodes: [`${hung.url}/`, other.url] }).work(handle, { signal: stop.signal, onError() {} });
+  await new Queue(name, { token, url: hung.url, nodes: [`${hung.url}/`, ...between, other.url] }).work(handle, { signal: stop.signal, onError() {} });
   assert.deepEqual([cancellations, (await direct.stats()).acked, hung.unanswered], [[false], 1, 1]);
 }
 
@@ -55,4 +55,30 @@ test("a lease is extended through another node", async (context) => {
 
 test("an ack does not return to a hung node during an election", async (context) => {
   await workOnce(await startNode(context), await startNode(context, 2), 0);
+});
+
+test("a lease survives a follower that waits for a hung primary", async (context) => {
+  const primary = await startNode(context);
+  primary.hangs = true;
+  await workOnce(await startNode(context), await startNode(context), 5500, { leaseSeconds: 5, between: [primary.url] });
+});
+
+test("a job outlives its lease while a new primary holds its retake", async (context) => {
+  const responses = {
+    q: () => ({ leaseSeconds: 2, retakeSeconds: 15 }),
+    receive: () => ({ messages: [{ id: "1", lease: "old", body: "", attempts: 1 }] }),
+    settle: (body) => ({ results: [{ status: body.includes('"old"') ? 410 : 204 }] }),
+    retake: () => setTimeout(2200, { lease: "new" }),
+  };
+  const server = createServer(async (incoming, response) => {
+    const body = (await incoming.toArray()).join("");
+    response.end(JSON.stringify(await responses[incoming.url.split("/").at(-1)](body)));
+  });
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  context.after(() => server.close().closeAllConnections());
+  const stop = new AbortController();
+  const errors = [];
+  const handle = () => setTimeout(3500).then(() => stop.abort());
+  await new Queue("q", { url: `:${server.address().port}` }).work(handle, { signal: stop.signal, onError: ({ message }) => errors.push(message) });
+  assert.deepEqual(errors, []);
 });

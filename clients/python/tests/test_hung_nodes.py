@@ -1,5 +1,6 @@
 """Clients and workers whose node accepts connections and never responds."""
 
+import json
 import threading
 
 from fixture import SERVER, TOKEN, Case
@@ -17,10 +18,12 @@ class HungNodes(Case):
         self.addCleanup(proxy.close)
         return proxy
 
-    def work_once(self, url: str, nodes: list[str], hung: Proxy, job_seconds: float) -> None:
+    def work_once(
+        self, url: str, nodes: list[str], hung: Proxy, job_seconds: float, lease_seconds: int = LEASE_SECONDS
+    ) -> None:
         """The node `hung` stops responding when the job starts."""
         direct = self.enterContext(Queue(self.name, token=TOKEN))
-        direct.create(lease_seconds=LEASE_SECONDS)
+        direct.create(lease_seconds=lease_seconds)
         direct.send("job")
         cancellations: list[bool] = []
         stop = threading.Event()
@@ -48,3 +51,33 @@ class HungNodes(Case):
 
         other.intercept = reject_twice
         self.work_once(hung.url, [hung.url, other.url], hung, 0)
+
+    def test_lease_survives_a_follower_that_waits_for_a_hung_primary(self) -> None:
+        follower, primary = self.proxy(), self.proxy()
+        primary.hold()
+        self.work_once(follower.url, [primary.url, SERVER], follower, 5.5, lease_seconds=5)
+
+    def test_job_outlives_its_lease_while_a_new_primary_holds_its_retake(self) -> None:
+        node, retaken, stop = self.proxy(), threading.Event(), threading.Event()
+        queue = self.enterContext(Queue(self.name, node.url, token=TOKEN))
+        queue.create(lease_seconds=2, retake_seconds=15)
+        queue.send("job")
+
+        def handle(message: Message) -> None:
+            def hold_retake(request: bytes) -> bytes | None:
+                if b"/retake " not in request:
+                    return None
+                message.cancelled.wait(2.2)
+                node.rewrite = lambda response: response
+                retaken.set()
+                body = json.dumps({"lease": message.lease}).encode()
+                return b"HTTP/1.1 200 OK\r\nConnection: close\r\nContent-Length: %d\r\n\r\n%b" % (len(body), body)
+
+            node.intercept = hold_retake
+            node.rewrite = lambda response: response.replace(b'"status":204', b'"status":410')
+            retaken.wait(30)
+            message.cancelled.wait(0.5)
+            stop.set()
+
+        queue.work(handle, stop=stop)
+        self.assertEqual((retaken.is_set(), queue.stats()["acked"]), (True, 1))

@@ -6,7 +6,8 @@
 //! limit thereby outgrows any job, and only one that crashes by itself becomes a dead letter.
 //!
 //! This needs to know which leases share a process. A receive that does not name its worker, such as one through SQS,
-//! has every expiry counted.
+//! has every expiry counted. A process may also work other queues, even on other servers, so its worker marks a lease
+//! as *shared* while their jobs may run beside it.
 
 use highwater_base::Digest;
 use std::num::NonZeroU64;
@@ -16,6 +17,12 @@ pub(crate) const LEASE_EXPIRED: &str = "lease expired";
 
 /// A worker's receive IDs are this, its own random name, `/`, and anything. Earlier releases take that for any other ID.
 const WORKER_PREFIX: &str = "highwater-worker/";
+
+/// Follows the worker's name in the ID of a receive whose leases start as shared.
+const SHARED_RECEIVE_PREFIX: &str = "shared/";
+
+/// Ends the token of an extension that leaves its lease shared. A token's signature ends at the first dot.
+pub(crate) const SHARED_TOKEN_SUFFIX: &str = ".shared";
 
 /// The attempts that a job may lose before it is a suspect. One crash is as likely a deploy or a lost machine.
 const UNSUSPECTED_ATTEMPTS: u64 = 2;
@@ -38,7 +45,7 @@ pub(crate) type WorkerId = NonZeroU64;
 pub(crate) struct Blame {
     /// Who received it last.
     pub worker: Option<WorkerId>,
-    /// Whether another lease of that worker has expired since this one was last extended.
+    /// Whether the lease is marked as shared, or another of that worker has expired since this one was last extended.
     pub has_shared_crash: bool,
     pub excuses: u8,
 }
@@ -60,6 +67,11 @@ impl Blame {
 /// Whether a job on this attempt may crash its worker. `reason` is that of its last logged failure.
 pub(crate) fn is_suspect(attempt: u64, reason: Option<&str>) -> bool {
     attempt > UNSUSPECTED_ATTEMPTS && reason == Some(LEASE_EXPIRED)
+}
+
+pub(crate) fn is_shared(receive_id: &str) -> bool {
+    let parts = receive_id.strip_prefix(WORKER_PREFIX).and_then(|rest| rest.split_once('/'));
+    parts.is_some_and(|(_, rest)| rest.starts_with(SHARED_RECEIVE_PREFIX))
 }
 
 pub(crate) fn worker_of(receive_id: &str) -> Option<WorkerId> {

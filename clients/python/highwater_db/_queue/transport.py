@@ -17,6 +17,7 @@ from .settings import ADVICE, URL, explain_tls, read_token
 WAIT_SECONDS = 5
 _TIMEOUT_SECONDS = 2 * WAIT_SECONDS
 _RETRY_PAUSE_SECONDS = 0.2
+_PROBE_SECONDS_MAX = 1
 
 # The URLs of the running test servers. A client without a URL of its own uses the last, even if it is older.
 test_servers: list[str] = []
@@ -107,7 +108,22 @@ class Transport:
             # A caller's own time limit arrives as a cancellation, or as an exception from a signal handler.
             if self._current == current and (not isinstance(error, QueueError) or error.transient):
                 self._current = self._next_after(current)
+            if isinstance(error, QueueError) and error.transient and timeout < _TIMEOUT_SECONDS:
+                await self._skip_hung_node(min(timeout / 4, _PROBE_SECONDS_MAX))
             raise
+
+    async def _skip_hung_node(self, timeout: float) -> None:
+        """A follower fails while its primary hangs. If that is the next node, a second timeout would end the lease."""
+        if len(self._servers) < 3:
+            return
+        current = self._current
+        probe = Request("GET", self._servers[current].geturl() + "/healthz", {}, None, timeout)
+        try:
+            await self._network.exchange(probe)
+        except NoResponse:
+            self._hung_until[current] = time.monotonic() + _TIMEOUT_SECONDS
+            if self._current == current:
+                self._current = self._next_after(current)
 
     def _next_after(self, current: int) -> int:
         """Passes over the nodes that hang, even if the others fail too, as they do during an election."""

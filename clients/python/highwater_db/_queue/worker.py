@@ -10,7 +10,7 @@ import random
 import threading
 import time
 import uuid
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, replace
 from typing import Protocol
@@ -20,6 +20,7 @@ from .client import receive_request
 from .messages import Json, Message, PermanentFailure, RetryAfter, Settlement, Snooze, decode_message, encode_settlement
 from .network import complete
 from .transport import QueueError, Transport
+from .turns import turns
 
 _log = logging.getLogger("highwater_db")
 
@@ -68,6 +69,7 @@ class Job:
 
     message: Message
     lease_seconds: int
+    renewed_at: float
     leased_until: float
     extend_at: float
     timeout_at: float
@@ -79,6 +81,10 @@ class Job:
     on_abandon: Callable[[], None] | None = None
     # The token that replaces the message's after a change of primary.
     retaken_lease: str | None = None
+    # It may have crashed a worker, and the other workers of this process are not paused for it.
+    may_share: bool = False
+    # Whether the server has its lease marked as shared, so that a crash costs it no attempt. None if that is unknown.
+    marked_shared: bool | None = False
 
 
 class Released(Exception):
@@ -130,9 +136,11 @@ class Worker:
         self._slots_used = 0
         # After a job that ran alone, the other jobs of the same crash probably come next.
         self._ran_alone = False
+        self._receiving = False
 
     def start(self, runner: Runner) -> None:
         self._runner = runner
+        turns.join(self)
         for loop in (self._settle_loop, self._extend_loop, self._deadline_loop, self._run):
             threading.Thread(target=loop, name="highwater-worker", daemon=True).start()
 
@@ -204,6 +212,10 @@ class Worker:
     def found_queue(self) -> bool:
         return bool(self._settings)
 
+    def is_idle(self) -> bool:
+        """Takes no lock, because another worker calls it under its own. A receive fills its slots before it ends."""
+        return not self._receiving and self._slots_used == 0
+
     def stopping(self) -> bool:
         return self._stopped or (self.options.stop is not None and self.options.stop.is_set())
 
@@ -214,6 +226,7 @@ class Worker:
             self.stop(error)
         with self._lock:
             self._slot_freed.wait_for(lambda: self._slots_used == 0)
+            turns.leave(self)
             self._closed.set()
             self._job_finished.notify()
             if not self.done.done():
@@ -233,6 +246,13 @@ class Worker:
                     raise QueueError("unavailable", "the inbox is a standby; run the worker on the writer")
                 time.sleep(_STANDBY_POLL_SECONDS)
                 continue
+            # Set before the check, so that a worker which takes the turn now waits for this receive.
+            self._receiving = True
+            if turns.is_taken():
+                self._receiving = False
+                time.sleep(_TICK_SECONDS)
+                received_at = time.monotonic()
+                continue
             try:
                 count = 1 if self._ran_alone else min(self.options.concurrency - used, BATCH_MAX)
                 received, is_withheld = self._receive(count)
@@ -245,6 +265,9 @@ class Worker:
                 _log.warning("cannot receive: %s", error)
                 time.sleep(min(error.retry_after, _POLL_SECONDS))
                 continue
+            finally:
+                self._receiving = False
+                turns.end(self)
             if received or not self.options.until_empty:
                 received_at = time.monotonic()
                 outbox_was_empty = False
@@ -280,7 +303,9 @@ class Worker:
             self._settings_read_at = time.monotonic()
         lease = self.options.lease_seconds or self._settings["leaseSeconds"]
         wait = 0 if self.options.until_empty else _POLL_SECONDS
-        body = receive_request(count, wait, lease, self.options.groups, self._receive_id_prefix)
+        is_shared = bool(turns.others(self))
+        id_prefix = self._receive_id_prefix + ("shared/" if is_shared else "")
+        body = receive_request(count, wait, lease, self.options.groups, id_prefix)
         response = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping))
         received = response["messages"]
         alone_id = next(iter(response.get("runAlone", [])), None)
@@ -289,22 +314,26 @@ class Worker:
         extend_at = now + self._extension_interval(lease)
         timeout_at = now + (self.options.timeout_seconds or math.inf)
         with self._lock:
+            may_start = not turns.is_taken() if alone_id is None else turns.take(self)
             for got in received:
                 message = decode_message(got)
                 # Creates the event before two threads can race to do so.
                 message.cancelled.clear()
-                job = Job(message, lease, now + lease, extend_at, timeout_at, timeout_at + _GRACE_SECONDS)
+                job = Job(message, lease, now, now + lease, extend_at, timeout_at, timeout_at + _GRACE_SECONDS)
                 self._slots_used += 1
                 self._running.add(job)
-                if alone_id is None:
+                if may_start and alone_id is None:
                     self._start(job)
-                elif message.id == alone_id:
+                elif may_start and message.id == alone_id:
                     alone = job
                 else:
                     # If it waited here, the other job's crash would cost it an attempt.
                     self._release(job)
             self._ran_alone = alone is not None
             if alone is not None:
+                # A server that sends no limit may reject a marked token.
+                alone.may_share = bool(response.get("aloneSeconds"))
+                alone.marked_shared = alone.may_share and is_shared
                 default_limit = min(max(lease, _ALONE_SECONDS_MIN), _ALONE_SECONDS_MAX)
                 self._run_alone(alone, response.get("aloneSeconds") or default_limit)
         return len(received), bool(response.get("withheld"))
@@ -326,31 +355,71 @@ class Worker:
         """
         _log.warning("message %s may have crashed a worker; pausing receives to run it alone", job.message.id)
         self.mark_waiting(job)
-        if not self._slot_freed.wait_for(lambda: self._slots_used <= 1, limit):
+        may_share = job.may_share
+        self._await_mark(job)
+        if self._await_others(limit):
+            job.may_share = False
+        elif not self.stopping():
             _log.warning("message %s starts beside jobs that are still running", job.message.id)
+        self._await_mark(job)
         self.mark_running(job)
         self._start(job)
         if not self._slot_freed.wait_for(lambda: self._slots_used == 0, limit):
             _log.warning("message %s or an earlier one is still running; resuming receives", job.message.id)
+        job.may_share = may_share
+        self._await_mark(job)
+
+    def _await_others(self, limit: int) -> bool:
+        """Returns whether every other job of the process was settled in time."""
+        deadline = time.monotonic() + limit
+        while self._slots_used > 1 or not all(other.is_idle() for other in turns.others(self)):
+            if self.stopping() or time.monotonic() >= deadline:
+                return False
+            self._slot_freed.wait(_TICK_SECONDS)
+        return True
+
+    def _is_shared(self, job: Job) -> bool:
+        return job.may_share and bool(turns.others(self))
+
+    def _await_mark(self, job: Job) -> None:
+        """Waits until an extension has told the server whether other workers' jobs may run beside this one."""
+        while job in self._running and job.cancellation is None and job.marked_shared != self._is_shared(job):
+            if job.extend_at != math.inf:
+                job.extend_at = time.monotonic()
+            self._slot_freed.wait(_TICK_SECONDS)
 
     def _extension_interval(self, lease_seconds: int) -> float:
         """Only an extension shows that the primary has changed, so several fit into the period for retakes too."""
         return min(lease_seconds, int(self._settings.get("retakeSeconds") or lease_seconds)) / 3
 
-    def _settle_jobs(self, batch: list[tuple[Job, Settlement]], give_up: Callable[[], bool]) -> list[bool]:
+    def _settle_jobs(
+        self, batch: list[tuple[Job, Settlement]], give_up: Callable[[], bool], shared: Container[Job] = ()
+    ) -> list[bool]:
         """Returns for each job whether its lease was still valid, or could be retaken."""
-        sent = [replace(one, message=job.retaken_lease) if job.retaken_lease else one for job, one in batch]
+        leases = [job.retaken_lease or str(job.message.lease) for job, _ in batch]
+
+        def operation(index: int) -> Settlement:
+            job, settlement = batch[index]
+            return replace(settlement, message=leases[index] + (".shared" if job in shared else ""))
+
         # A node that hangs must leave time for another before the lease ends.
         timeout = self._extension_interval(min(job.lease_seconds for job, _ in batch))
-        results = self._settle(sent, give_up, timeout)
-        if not self._settings.get("retakeSeconds"):
+        results = self._settle([operation(index) for index in range(len(batch))], give_up, timeout)
+        retake_seconds = self._settings.get("retakeSeconds")
+        if not retake_seconds:
             return results
+        for (job, _), is_valid in zip(batch, results, strict=False):
+            if not is_valid and job.extend_at != math.inf:
+                # A new primary holds retakes until a hung one is fenced, and delivers nothing for this long.
+                job.leased_until = max(job.leased_until, job.renewed_at + retake_seconds)
         for index, (job, _) in enumerate(batch):
             if results[index] or job.cancellation is not None:
                 continue
-            if lease := self._retake(job, encode_settlement(sent[index])["lease"], give_up, timeout):
-                job.retaken_lease = lease
-                [results[index]] = self._settle([replace(sent[index], message=lease)], give_up, timeout)
+            if lease := self._retake(job, leases[index], give_up, timeout):
+                job.retaken_lease = leases[index] = lease
+                job.renewed_at = time.monotonic()
+                job.leased_until = job.renewed_at + job.lease_seconds
+                [results[index]] = self._settle([operation(index)], give_up, timeout)
         return results
 
     def _retake(self, job: Job, lease: str, give_up: Callable[[], bool], timeout: float) -> str | None:
@@ -407,8 +476,13 @@ class Worker:
     def _extend(self, jobs: list[Job]) -> None:
         requested_at = time.monotonic()
         extensions = [(job, Settlement(job.message, "extend", lease_seconds=job.lease_seconds)) for job in jobs]
+        with self._lock:
+            shared = {job for job in jobs if self._is_shared(job)}
+            for job in jobs:
+                if job.marked_shared != (job in shared):
+                    job.marked_shared = None
         try:
-            results = self._settle_jobs(extensions, lambda: self._running.isdisjoint(jobs))
+            results = self._settle_jobs(extensions, lambda: self._running.isdisjoint(jobs), shared)
         except Exception as error:
             if not self._running.isdisjoint(jobs):
                 _log.warning("cannot extend leases: %s", error)
@@ -416,8 +490,11 @@ class Worker:
                 job.extend_at = time.monotonic() + min(job.lease_seconds / 3, 1)
             return
         for job, extended in zip(jobs, results, strict=False):
-            job.leased_until = requested_at + job.lease_seconds if extended else -math.inf
+            job.renewed_at = max(job.renewed_at, requested_at)
+            job.leased_until = job.renewed_at + job.lease_seconds if extended else -math.inf
             job.extend_at = requested_at + self._extension_interval(job.lease_seconds) if extended else math.inf
+            if extended:
+                job.marked_shared = job in shared
 
     def _deadline_loop(self) -> None:
         """Makes no request, so that it notices a lease's end while the server does not respond."""
@@ -439,6 +516,7 @@ class Worker:
     def _give_up(self) -> None:
         """Lets `work` return. The worker's threads end with their current requests."""
         self._aborted = True
+        turns.leave(self)
         for job in self._running:
             self._cancel(job, Settlement(job.message, "release"))
         if self._slots_used:

@@ -57,6 +57,8 @@ struct Job<'a> {
     begun: Instant,
     /// When the lease ends, in milliseconds after `begun`.
     leased_until_ms: AtomicU64,
+    /// When the lease was last extended or retaken, on the same clock.
+    renewed_ms: AtomicU64,
 }
 
 impl Job<'_> {
@@ -198,6 +200,7 @@ impl Worker<'_> {
             lease: Mutex::new(message.lease.clone()),
             begun: Instant::now(),
             leased_until_ms: AtomicU64::new(self.lease_seconds * 1_000),
+            renewed_ms: AtomicU64::new(0),
         };
         thread::scope(|scope| {
             let (running, finished) = mpsc::channel();
@@ -242,12 +245,18 @@ impl Worker<'_> {
         if send(&lease)? == [true] {
             return Ok(true);
         }
-        if self.retake_seconds().is_none() || job.has_lost_lease() {
-            return Ok(false);
-        }
+        let Some(retake_seconds) = self.retake_seconds().filter(|_| !job.has_lost_lease()) else { return Ok(false) };
+        // A new primary holds retakes until a hung one is fenced, and delivers nothing for this long.
+        job.leased_until_ms.fetch_max(job.renewed_ms.load(Relaxed) + retake_seconds * 1_000, Relaxed);
         let Some(lease) = self.queues.retake(name, job.message, &lease, self.lease_seconds)? else { return Ok(false) };
         job.lease.locked().clone_from(&lease);
+        self.note_renewal(job, job.elapsed_ms());
         Ok(send(&lease)? == [true])
+    }
+
+    fn note_renewal(&self, job: &Job, at_ms: u64) {
+        let renewed_ms = job.renewed_ms.fetch_max(at_ms, Relaxed).max(at_ms);
+        job.leased_until_ms.store(renewed_ms + self.lease_seconds * 1_000, Relaxed);
     }
 
     fn retake_seconds(&self) -> Option<u64> {
@@ -273,7 +282,7 @@ impl Worker<'_> {
             let requested_ms = job.elapsed_ms();
             match self.settle(job, &extend) {
                 Ok(true) => {
-                    job.leased_until_ms.store(requested_ms + self.lease_seconds * 1_000, Relaxed);
+                    self.note_renewal(job, requested_ms);
                     pause = interval;
                 }
                 Ok(false) => return job.leased_until_ms.store(0, Relaxed),

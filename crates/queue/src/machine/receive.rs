@@ -46,6 +46,8 @@ impl Machine {
         let end = self.monotonic + receive.lease_seconds.unwrap_or(default_seconds) * 1_000;
         let strict = receive.sqs && settings.ordered;
         let worker = worker_of(receive);
+        let is_shared = worker.is_some() && receive.receive_id.as_deref().is_some_and(crashes::is_shared);
+        let blame = Blame { worker, has_shared_crash: is_shared, ..Blame::NONE };
         if let Some(repeated) = self.repeat(number, receive, end) {
             return Ok(repeated);
         }
@@ -74,7 +76,7 @@ impl Machine {
             let Some((id, detail)) = next_in_group.take().or_else(|| self.take_next(number, &receive.groups)) else {
                 break;
             };
-            let lease = self.lease(id, &detail, end, strict, worker);
+            let lease = self.lease(id, &detail, end, strict, blame);
             let delivery = self.leased(number, lease).expect("it was leased just now");
             response_bytes += delivery.stored_bytes();
             deliveries.push(delivery);
@@ -124,7 +126,7 @@ impl Machine {
             return Ok(None);
         }
         self.volatile(number).0.retaken.insert(id, claim);
-        Ok(Some(self.lease(id, &detail, end, false, None)))
+        Ok(Some(self.lease(id, &detail, end, false, Blame::NONE)))
     }
 
     /// The response to a receive that returns these messages. An empty one says whether ready messages are withheld.
@@ -221,7 +223,7 @@ impl Machine {
         (is_free && detail.ttl_end().is_none_or(|end| self.now < end)).then_some((next, detail))
     }
 
-    fn lease(&mut self, id: u64, detail: &Detail, end: u64, strict: bool, worker: Option<WorkerId>) -> DeliveryId {
+    fn lease(&mut self, id: u64, detail: &Detail, end: u64, strict: bool, blame: Blame) -> DeliveryId {
         self.revise();
         let delivery = self.tokens.next_delivery();
         let now = self.now;
@@ -240,7 +242,7 @@ impl Machine {
             delivered_at: monotonic,
             deliveries: previous.deliveries.saturating_add(1).max(attempts as u32),
             strict,
-            blame: Blame { worker, has_shared_crash: false, ..previous.blame },
+            blame: Blame { excuses: previous.blame.excuses, ..blame },
         };
         queue.delivery.remove(id, detail);
         let old = queue.delivery.set_lease(id, detail, Some(lease));

@@ -79,8 +79,9 @@ impl Machine {
             Settle::Lapse | Settle::SetVisibility(0) => self.lapse(number, id),
             Settle::Extend(seconds) | Settle::SetVisibility(seconds) => {
                 let hold = Hold::Until(self.monotonic + seconds * 1_000);
-                // Its worker is alive.
-                let blame = Blame { has_shared_crash: false, ..lease.blame };
+                // Its worker is alive, so only what it says now counts.
+                let is_shared = matches!(how, Settle::Extend(_)) && token.ends_with(crashes::SHARED_TOKEN_SUFFIX);
+                let blame = Blame { has_shared_crash: is_shared, ..lease.blame };
                 self.change_lease(number, id, |lease| Lease { hold, blame, ..lease });
             }
             how => return Settlement::Logged { id, attempts: lease.attempts, how },

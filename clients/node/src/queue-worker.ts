@@ -19,6 +19,8 @@ const STOP_MS = 5000;
 /** If the server does not say for how long a job runs alone, it does so for one lease, within these bounds. */
 const ALONE_SECONDS_MIN = 5;
 const ALONE_SECONDS_MAX = 60;
+/** A turn pauses every queue, also that of a job which the others wait for. So its limit must not grow to days. */
+const SHARED_TURN_MS_MAX = 600_000;
 const TICK_MS = 100;
 const OUTBOX_WAIT_MS = 30_000;
 /** After the event loop has stalled this long, an extension gets as long before its lease counts as lost. */
@@ -403,7 +405,8 @@ export class QueueWorker {
    * Starts a job that may crash the process once every other is settled, and resolves when it is settled too.
    * Each wait ends after `limitMs`, because jobs may wait for each other.
    */
-  private async runAlone(job: Running, limitMs: number): Promise<void> {
+  private async runAlone(job: Running, wantedMs: number): Promise<void> {
+    const limitMs = this.others().length > 0 ? Math.min(wantedMs, SHARED_TURN_MS_MAX) : wantedMs;
     const progress = this.progressOf(job);
     const log = (state: string): void => {
       console.warn(`highwater: message ${job.message.id} ${state}`);

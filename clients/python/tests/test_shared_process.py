@@ -1,9 +1,11 @@
 """A process that works two queues, whose jobs are on their last attempt after two crashes."""
 
 import threading
+from unittest.mock import Mock
 
 from fixture import TOKEN, eventually
 from highwater_db import Queue
+from highwater_db._queue.turns import Turns
 from test_queue_workers import PATIENCE, QueueCase
 
 WORKERS = """
@@ -55,3 +57,10 @@ class SharedProcess(QueueCase):
         self.await_expiry(queues)
         for queue in queues:
             self.assert_stats(queue, ready=1, dead=0)
+
+    def test_a_turn_pauses_other_queues_for_minutes_at_most(self) -> None:
+        turns, worker, week = Turns(), Mock(), 7 * 86_400
+        turns.join(worker)
+        self.assertEqual(turns.limit(worker, week), week)
+        turns.join(Mock())
+        self.assertEqual([turns.limit(worker, 5), turns.limit(worker, week)], [5, 600])

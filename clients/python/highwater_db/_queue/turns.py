@@ -4,6 +4,9 @@ import os
 import threading
 from typing import Protocol
 
+# A turn pauses every queue, also that of a job which the others wait for. So its limit must not grow to days.
+_SHARED_SECONDS_MAX = 600
+
 
 class Member(Protocol):
     def is_idle(self) -> bool: ...
@@ -30,6 +33,9 @@ class Turns:
     def others(self, member: Member) -> set[Member]:
         with self._lock:
             return self._members - {member}
+
+    def limit(self, member: Member, seconds: int) -> int:
+        return min(seconds, _SHARED_SECONDS_MAX) if self.others(member) else seconds
 
     def is_taken(self) -> bool:
         return self._holder is not None

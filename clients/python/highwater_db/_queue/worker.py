@@ -335,7 +335,7 @@ class Worker:
                 alone.may_share = bool(response.get("aloneSeconds"))
                 alone.marked_shared = alone.may_share and is_shared
                 default_limit = min(max(lease, _ALONE_SECONDS_MIN), _ALONE_SECONDS_MAX)
-                self._run_alone(alone, response.get("aloneSeconds") or default_limit)
+                self._run_alone(alone, turns.limit(self, response.get("aloneSeconds") or default_limit))
         return len(received), bool(response.get("withheld"))
 
     def _start(self, job: Job) -> None:

@@ -89,11 +89,15 @@ fn find(points: &[Point], arrivals: &[Arrival], chosen: &Point) -> Vec<LineChang
         let outlives = |head: &Point| head.line_ended_at.is_none_or(|later| later > end) && !head.is_second();
         !heads.iter().any(|head| head.run.history == last.run.history && outlives(head))
     };
-    let has_changed_host = |last: &Point| {
-        let Some(own) = last.record.filter(|record| record.host.is_some()) else { return false };
+    let cause_of_end = |last: &Point| {
+        let Some(own) = last.record.filter(|record| record.host.is_some()) else { return Cause::Addresses };
         let later = heads.iter().filter(|head| !head.is_second()).filter_map(|head| head.record);
         let next = later.filter(|record| record.writer.history == history && *record > own).min();
-        next.is_some_and(|next| next.host.is_some() && next.reason != Reason::Takeover)
+        match next.filter(|next| next.host.is_some() && next.reason != Reason::Takeover) {
+            Some(next) if next.host == own.host && last.kind == Kind::Kept => Cause::Rollback,
+            Some(_) => Cause::Host,
+            None => Cause::Addresses,
+        }
     };
     let change_after = |last: &Point| {
         // No owner continued a second writer.
@@ -109,9 +113,10 @@ fn find(points: &[Point], arrivals: &[Arrival], chosen: &Point) -> Vec<LineChang
             return None;
         }
         let ends_line = |head: &Point| head.run == last.run && head.number == last.number;
-        if last.run.line != chosen.run.line && heads.iter().any(ends_line) {
-            let cause = if has_changed_host(last) { Cause::Host } else { Cause::Addresses };
-            return Some((cause, last.line_ended_at.unwrap_or_else(|| next_run_at(last))));
+        if last.run.line != chosen.run.line
+            && let Some(head) = heads.iter().copied().find(ends_line)
+        {
+            return Some((cause_of_end(&head), last.line_ended_at.unwrap_or_else(|| next_run_at(last))));
         }
         match arrivals.iter().rfind(|arrival| arrival.after == last.number) {
             Some(arrival) => Some((Cause::Host, arrival.at)),

@@ -53,6 +53,10 @@ impl Listing {
         self.markers.iter().any(|name| name.starts_with(&prefix))
     }
 
+    pub(crate) fn is_written_from(&self, writer: Writer, directory: u64) -> bool {
+        self.has_marker(&line::directory_marker(writer, directory))
+    }
+
     pub fn has_points_of(&self, writer: Writer) -> bool {
         self.points.iter().any(|point| point.writer() == writer)
     }

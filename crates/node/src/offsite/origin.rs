@@ -1,12 +1,11 @@
-//! Finds the line that a single server comes from, if it runs on a host that no record names, as a container does after
-//! each deploy. A line's markers name its data directory, and the logs tell that directory from a disk clone.
+//! Finds the line that a single server comes from, if none has both its host and its data directory, as after a container's
+//! deploy. A line's markers name its data directory, and the logs tell that directory from a disk clone.
 
 use super::bucket::Bucket;
 use super::choice::owner_record;
 use super::comparison::{Writes, compare, is_ahead};
 use super::error::Error;
 use super::hosts;
-use super::line;
 use super::listing::Listing;
 use super::point::Point;
 use super::record::Reason;
@@ -31,6 +30,15 @@ pub(super) fn find_left_out_line(
     Ok(None)
 }
 
+/// The head of the last line of the server's data directory, if a restore leaves out all of that directory's lines.
+pub(super) fn find_left_out_directory(listing: &Listing, heads: &[Point], source: &dyn Source) -> Option<Point> {
+    let owner = owner_record(&listing.points)?;
+    let directory = source.directory()?;
+    let mut own = heads.iter().filter(|head| listing.is_written_from(head.writer(), directory));
+    let last = own.clone().max_by_key(|head| head.record)?;
+    own.all(|head| head.is_left_out_by(&owner)).then_some(*last)
+}
+
 /// The head of the last owner's line that was written from the server's data directory, if the server has all of that.
 ///
 /// A later owner then ran on a copy of the directory, so the server has as good a claim. A snapshot from before a deploy
@@ -42,8 +50,7 @@ pub(super) fn find_line_of_directory(
     source: &mut dyn Source,
 ) -> Result<Option<Point>, Error> {
     let Some(directory) = source.directory() else { return Ok(None) };
-    let is_own =
-        |head: &&Point| !head.is_second() && listing.has_marker(&line::directory_marker(head.writer(), directory));
+    let is_own = |head: &&Point| !head.is_second() && listing.is_written_from(head.writer(), directory);
     let Some(head) = heads.iter().filter(is_own).max_by_key(|head| head.record) else { return Ok(None) };
     Ok((compare(bucket, head, source)? == Writes::All).then_some(*head))
 }

@@ -3,6 +3,9 @@
 //! A server that runs where a line was written continues it. Anywhere else it begins a line, and becomes the owner only
 //! if it has the writes of the one before it. The owner before a move becomes the owner again when it starts, unless both
 //! it and its successor are clusters.
+//!
+//! A single server's line also belongs to one data directory. Another directory on its host may be a rollback or a copy,
+//! so it succeeds that line with one of its own.
 
 use super::bucket::{Bucket, POINTS};
 use super::choice::{live_heads_beside, owner, owner_record};
@@ -11,7 +14,7 @@ use super::error::Error;
 use super::hosts;
 use super::line;
 use super::listing::Listing;
-use super::origin::{find_left_out_line, find_line_before_upgrade, find_line_of_directory};
+use super::origin::{find_left_out_directory, find_left_out_line, find_line_before_upgrade, find_line_of_directory};
 use super::point::{Kind, Point, Run};
 use super::record::{Reason, Record};
 use super::source::{Source, salt};
@@ -68,9 +71,10 @@ pub(super) fn settle(
     let mut heads = line::heads(&listing.points);
     heads.retain(|head| head.run.history == history);
     heads.sort_by_key(|head| (head.line_ended_at.is_none(), !head.is_second(), head.order()));
-    let home = find_home(bucket, &heads, source)?;
+    let home = find_home(bucket, listing, &heads, source)?;
+    let is_new_directory = home.map_or(Ok(false), |home| is_of_other_directory(bucket, listing, &home, source))?;
     if occasion == Occasion::Takeover {
-        return take_over(bucket, listing, history, &heads, home, source);
+        return take_over(bucket, listing, history, &heads, home.filter(|_| !is_new_directory), source);
     }
     let Some(&newest) = heads.last() else {
         if history.restores > 0 {
@@ -86,7 +90,12 @@ pub(super) fn settle(
         Err(Error::Partition { .. }) if occasion == Occasion::Overdue => Ok(None),
         found => found,
     };
-    if is_on_new_host && let Some(head) = unless_overdue(find_left_out_line(bucket, listing, &heads, source))? {
+    if is_new_directory && let Some(head) = find_left_out_directory(listing, &heads, source) {
+        return record_move(bucket, listing, &heads, None, vec![head], source);
+    }
+    if (is_on_new_host || is_new_directory)
+        && let Some(head) = unless_overdue(find_left_out_line(bucket, listing, &heads, source))?
+    {
         return record_move(bucket, listing, &heads, None, vec![head], source);
     }
     // All lines have ended if a restore has replaced them, or the last one's successor has yet to write a point.
@@ -111,6 +120,10 @@ pub(super) fn settle(
     }
     if !continued.is_empty() {
         return record_move(bucket, listing, &heads, home, continued, source);
+    }
+    if is_new_directory && let Some(home) = home {
+        // A rollback in place may lack writes. If this is a copy instead, the original revives its line.
+        return record_move(bucket, listing, &heads, None, vec![home], source);
     }
     if let Some(home) = home
         && let Some(successor) = find_successor(listing, &heads, &home)
@@ -379,8 +392,34 @@ fn is_of_single_server(bucket: &Bucket, point: &Point) -> Result<bool, Error> {
         && bucket.list(&addresses_folder(point.writer()))?.is_empty())
 }
 
-/// The last of these heads whose line was written from where the server runs now.
-fn find_home(bucket: &Bucket, heads: &[Point], source: &dyn Source) -> Result<Option<Point>, Error> {
+/// Whether this point's line is recorded as that of a single server with another data directory.
+fn is_of_other_directory(
+    bucket: &Bucket,
+    listing: &Listing,
+    point: &Point,
+    source: &dyn Source,
+) -> Result<bool, Error> {
+    let writer = point.writer();
+    let is_other = listing.has_directory_of(writer)
+        && source.directory().is_some_and(|directory| !listing.is_written_from(writer, directory));
+    Ok(is_other && (single_host(source).is_some() || is_of_single_server(bucket, point)?))
+}
+
+/// The head of the server's own line. For a data directory that is new on its host, it is that of the last owner there.
+fn find_home(bucket: &Bucket, listing: &Listing, heads: &[Point], source: &dyn Source) -> Result<Option<Point>, Error> {
+    let Some(last) = find_last_in_place(bucket, heads, source)? else { return Ok(None) };
+    if !is_of_other_directory(bucket, listing, &last, source)? {
+        return Ok(Some(last));
+    }
+    let directory = source.directory();
+    let is_own = |head: &Point| directory.is_some_and(|directory| listing.is_written_from(head.writer(), directory));
+    let mut ranked = heads.to_vec();
+    ranked.sort_by_key(|head| (is_own(head), !head.is_second(), head.record));
+    find_last_in_place(bucket, &ranked, source)
+}
+
+/// The last of these heads whose line was written from the server's host or addresses.
+fn find_last_in_place(bucket: &Bucket, heads: &[Point], source: &dyn Source) -> Result<Option<Point>, Error> {
     let own = BTreeSet::from_iter(source.peer_addresses().iter().map(|address| address_name(address)));
     let own_host = source.host().map(|host| hash(&host));
     for head in heads.iter().rev() {

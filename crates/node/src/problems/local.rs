@@ -254,7 +254,11 @@ fn add_storage_problems(node: &NodeFacts, list: &mut List) {
         list.add(&kind::REHEARSAL, &scope, "this server is a rehearsal: it calls nothing outside and backs nothing up");
     }
     if node.looks_restored {
-        let message = "the data directory looks restored; see `highwater mark-restored --help`";
+        let message = if node.offsite.is_some() {
+            super::offsite::LOOKS_RESTORED_MESSAGE
+        } else {
+            "the data directory looks restored; see `highwater mark-restored --help`"
+        };
         list.add(&kind::LOOKS_RESTORED, &scope, message);
     }
     let ObjectStoreFacts { is_failing, is_unreadable, error } = &node.object_store;

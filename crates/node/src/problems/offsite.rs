@@ -9,6 +9,11 @@ use std::time::Duration;
 const ROUND_MS_MAX: u64 = 60_000;
 const SCOPE: &str = "offsite";
 
+/// Marking a staging copy would make it the owner of production's backup, so other advice comes first.
+pub(crate) const LOOKS_RESTORED_MESSAGE: &str = "the data directory looks restored. If this is a staging copy, first remove \
+    `offsite` from its settings, because marking it makes it the owner of the off-site backup. See \
+    `highwater mark-restored --help`";
+
 pub(super) fn add_problems(status: &OffsiteStatus, list: &mut List) {
     if status.error.is_some() || status.lag_ms > status.interval_ms + ROUND_MS_MAX {
         let lag = humantime::format_duration(Duration::from_secs(status.lag_ms / 1_000));

@@ -40,6 +40,7 @@ fn default_restore_never_returns_a_copy_of_a_cluster_that_wrote_later() {
             "an original returned after its copy",
             "a restore asked for the line",
             "a single server was copied",
+            "a file copy ran with the original's host",
             "a snapshot from before a deploy ran",
             "a test restore ran beside its original",
         ],

@@ -82,6 +82,106 @@ fn declare_cluster(server: &mut Server) {
     server.options.extend([format!("--peers={}", peer()), format!("--cluster-secret-file={}", text(&secret))]);
 }
 
+/// Exchanges a stopped server's directory with `other` and starts it, like a container with a fixed host name.
+fn swap_volume(server: &mut Server, other: &Path) {
+    let aside = other.with_file_name("aside");
+    for (from, to) in [(&*server.data, &*aside), (other, &*server.data), (&*aside, other)] {
+        fs::rename(from, to).expect("it can be renamed");
+    }
+    server.restart();
+}
+
+/// Regression: the copy continued the original's line, so a restore gave no warning and a takeover did not hold.
+#[test]
+fn file_copy_with_the_same_host_and_path_is_another_writer() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&server), "old ");
+    server.terminate();
+    let [other, third] = ["other-volume", "third-volume"].map(|name| folder.path().join(name));
+    copy_folder(&server.data, &other);
+    highwater(["mark-restored", "--moved", "--data", text(&other)]).ok();
+    swap_volume(&mut server, &other);
+    append_and_wait(&base(&server), "test");
+    restore(&bucket).0.fails(0, &["the line of writes changed", "--point"]);
+    server.terminate();
+
+    swap_volume(&mut server, &other);
+    append_and_wait(&base(&server), "real");
+    assert_restores_beside(&bucket, "old real", "old test");
+    wait_until_shared(&server, true);
+    highwater(["backup", "take-over", "--url", &base(&server)]).ok();
+    server.terminate();
+
+    swap_volume(&mut server, &other);
+    append_and_wait(&base(&server), " again");
+    assert_restores_beside(&bucket, "old real", "old test again");
+    wait_until_shared(&server, true);
+    server.terminate();
+
+    // A copy of the replaced copy has no better claim.
+    copy_folder(&server.data, &third);
+    swap_volume(&mut server, &third);
+    append_and_wait(&base(&server), "!");
+    assert_restores_beside(&bucket, "old real", "old test again!");
+    server.terminate();
+
+    // A copy of the owner's files continues the owner, although the other wrote last.
+    fs::remove_dir_all(&third).expect("removed");
+    copy_folder(&other, &third);
+    swap_volume(&mut server, &third);
+    append_and_wait(&base(&server), " too");
+    assert_restores_beside(&bucket, "old real too", "old test again!");
+}
+
+#[test]
+fn second_writer_stays_one_on_the_host_of_the_owner() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+    swap_volume(&mut production, &staging.data);
+    append_and_wait(&base(&production), " again");
+    assert_restores_beside(&bucket, "old real", "old test again");
+}
+
+#[test]
+fn rollback_in_place_from_a_file_copy_needs_no_command() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, archive] = with_older_copy(&bucket);
+    for note in ["first", "second"] {
+        fs::remove_dir_all(&server.data).expect("removed");
+        copy_folder(&archive.data, &server.data);
+        server.restart();
+        append_and_wait(&base(&server), note);
+        let (output, notes) = restore(&bucket);
+        assert_eq!(notes, format!("old {note}"));
+        output.fails(0, &["from an older or copied data directory", "--point"]);
+        wait_until_shared(&server, false);
+        // An earlier takeover must not count against the next rollback.
+        highwater(["backup", "take-over", "--url", &base(&server)]).ok();
+        server.terminate();
+    }
+}
+
+/// Regression: the first advice was `mark-restored`, which made the copy the owner.
+#[test]
+fn unmarked_file_copy_is_told_to_leave_the_prefix_first() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [production, mut staging] = with_older_copy(&bucket);
+    fs::remove_dir_all(&staging.data).expect("removed");
+    copy_folder(&production.data, &staging.data);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    let details = status(&base(&staging))["details"].to_string();
+    assert!(details.contains("If this is a staging copy, first remove `offsite`"), "{details}");
+}
+
 #[test]
 fn original_on_a_new_host_is_not_left_out_in_favor_of_its_copy() {
     let folder = folder();

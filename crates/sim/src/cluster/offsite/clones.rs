@@ -16,7 +16,10 @@ use std::sync::Arc;
 /// The first invariant that broke.
 pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
-        let case = seed / 2 % 8;
+        let case = seed / 2 % 9;
+        if case == 8 {
+            return file_copy_on_same_host(cluster, seed.is_multiple_of(2));
+        }
         if case == 7 {
             return snapshot_before_deploy(cluster, seed.is_multiple_of(2));
         }
@@ -84,6 +87,35 @@ fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
         original.pass_days(1)?;
         check_restore_asks(&original)?;
     }
+    take_back(&mut original, &mut copy)
+}
+
+/// A copy of the files runs with the original's host name and path. It passes for a move or a rollback at first.
+fn file_copy_on_same_host(cluster: &mut Cluster, is_complete: bool) -> Checked {
+    cluster.size = 1;
+    shop::set_up(cluster)?;
+    let mut original = Site::new(cluster, Arc::default(), None);
+    original.host = Some("production");
+    original.pass_days(1)?;
+    let mut cloned = clone_volumes(original.cluster);
+    if !is_complete {
+        original.pass_days(1)?;
+    }
+    let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
+    copy.host = original.host;
+    copy.directory += 1;
+    copy.clocks.skipped_ms = original.now();
+    copy.pass_days(1)?;
+    check_restore_names(&original)?;
+    notice(&mut original, &mut copy)?;
+    original.pass_days(1)?;
+    check_restore_asks(&original)?;
+    copy.clocks.skipped_ms += original.now().saturating_sub(copy.now());
+    restart(&mut copy)?;
+    copy.pass_days(1)?;
+    check_restore_follows(&copy, &original)?;
+    notice(&mut original, &mut copy)?;
+    original.cluster.trace.count("a file copy ran with the original's host");
     take_back(&mut original, &mut copy)
 }
 

@@ -82,8 +82,10 @@ fn list_any(url: &str, arguments: &Arguments) -> Result<()> {
     if !below.has_files()
         && let Some((above, path)) = selection::split(url, nodes)
     {
-        let typed = PathBuf::from_iter(path.iter().chain(typed.strip_prefix("/").unwrap_or(&typed)));
-        let only = Only { readings: Selector::readings(&typed, &[]), typed };
+        let only = match &arguments.only {
+            Some(typed) => Only::below(&path, typed),
+            None => Only { readings: Selector::readings(&path, &[]), typed: path },
+        };
         return list_directory(above, list::below(above, nodes.cloned())?, &only, arguments);
     }
     if !below.is_directory() && below.catalogs.is_empty() {

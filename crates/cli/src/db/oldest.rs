@@ -8,6 +8,8 @@ use highwater_client::Nodes;
 
 /// The members of a first start begin one after the other, and a restore in between would give only some.
 const FIRST_START_MS: u64 = 60_000;
+/// Limits the history that is read to find the next state of the files.
+const NEXT_STATE_MS_MAX: u64 = 3_600_000;
 
 pub(super) fn explain(error: anyhow::Error, url: &str, at: Option<Millis>, nodes: Option<&Nodes>) -> anyhow::Error {
     if at.is_none() || exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
@@ -53,6 +55,13 @@ fn find(url: &str, nodes: Option<&Nodes>) -> Result<Option<Oldest>> {
         let stored = files::salvage(url, nodes)?;
         began.extend(stored.history(0, 0)?.0);
         retained.extend(stored.retained_from_ms()?);
+        // A restore between two states of the files takes the databases back to the first, which they may have left.
+        if let Some(time_ms) = retained.iter().copied().max()
+            && stored.at(time_ms)?.is_some_and(|(_, used_ms)| used_ms < time_ms)
+        {
+            let (_, revisions) = stored.history(usize::MAX, time_ms + NEXT_STATE_MS_MAX)?;
+            retained.extend(revisions.iter().map(|revision| revision.time_ms).find(|next_ms| *next_ms > time_ms));
+        }
     }
     if let Some(time) = retained.into_iter().max().map(Millis) {
         return Ok(Some(Oldest { first: time, whole: time }));

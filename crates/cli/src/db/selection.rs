@@ -39,6 +39,15 @@ impl Only {
         Ok(Self { typed: typed.to_owned(), readings: Selector::readings(typed, &own_paths) })
     }
 
+    /// For a URL that leads to `folder` inside a directory.
+    pub fn below(folder: &Path, typed: &Path) -> Self {
+        let place = |inner| Selector::Below { folder: folder.to_owned(), inner: Box::new(inner) };
+        Self {
+            typed: folder.iter().chain(typed.strip_prefix("/").unwrap_or(typed)).collect(),
+            readings: Selector::readings(typed, &[]).into_iter().map(place).collect(),
+        }
+    }
+
     pub fn is_everything(&self) -> bool {
         self.readings[0] == Selector::Path(PathBuf::new())
     }
@@ -47,7 +56,7 @@ impl Only {
     /// name, and its deleted file must not pass for the root's.
     pub fn among(&self, paths: &[&Path], files: Option<&Stored>) -> Result<Vec<Selector>> {
         let literal = Selector::readings(&self.typed, &[]);
-        if self.readings.iter().all(|reading| literal.contains(reading)) {
+        if self.readings.iter().all(|reading| literal.contains(reading) || matches!(reading, Selector::Below { .. })) {
             return Ok(self.readings.clone());
         }
         let inner = Selector::Path(self.typed.iter().filter(|name| *name != "/" && *name != ".").take(1).collect());

@@ -96,7 +96,7 @@ fn at_path(path: &Path) -> Result<Subject> {
     let has_files = files_url.is_some();
     if members.is_empty() && !has_files {
         eprintln!(
-            "highwater: warning: {} has no database, so this does nothing. For its files, name the whole protected directory",
+            "highwater: warning: {} has no database, and its files are left out. For those, name the whole protected directory",
             root.display()
         );
     }

@@ -12,7 +12,9 @@ use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
 use highwater_protect::files::{Stored, Version};
+use highwater_sqlite::capture::DirectoryStream;
 use serde_json::json;
+use std::ffi::OsString;
 use std::path::Path;
 
 pub(super) fn run(
@@ -24,6 +26,14 @@ pub(super) fn run(
     json: bool,
 ) -> Result<()> {
     let mut subject = resolve(operand, Prefer::Url, nodes)?;
+    let mut below = None;
+    if !subject.has_files
+        && let Some((above, folder)) = super::selection::split(&subject.url, nodes)
+        && !DirectoryStream::exists(&subject.url, &files::options(nodes)).map_err(exit::of)?
+    {
+        below = Some(Only::below(&folder, typed));
+        subject = resolve(&OsString::from(above).into(), Prefer::Url, nodes)?;
+    }
     let url = &subject.url.clone();
     if !subject.is_directory || url.is_empty() {
         let text = format!("--only needs a protected directory, and there is none at {}", operand.path.display());
@@ -32,7 +42,8 @@ pub(super) fn run(
     let stored = if subject.has_files { Some(files::salvage(url, nodes)?) } else { None };
     let databases = subject.members.iter().map(|member| Path::new(&member.name));
     let paths = Vec::from_iter(databases.chain(stored.iter().flat_map(Stored::paths)));
-    for only in Only::read(url, typed, nodes)?.among(&paths, stored.as_ref())? {
+    let wanted = below.map_or_else(|| Only::read(url, typed, nodes), Ok)?;
+    for only in wanted.among(&paths, stored.as_ref())? {
         let until_ms = until.map_or(u64::MAX, |time| time.0);
         // One version is enough to show that this is the path.
         let versions = stored.as_ref().map(|stored| stored.versions(&only, limit.max(1), until_ms));

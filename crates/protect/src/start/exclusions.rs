@@ -37,6 +37,7 @@ pub(super) fn decide(
         );
         return Ok(exclusions);
     }
+    warn_of_lapsed(patterns, &wanted, &config.path);
     if wanted.is_empty() {
         return Ok(exclusions);
     }
@@ -69,6 +70,18 @@ fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<Str
         }
     }
     wanted
+}
+
+/// A pattern that begins with the directory's own path stops matching if that directory is renamed.
+fn warn_of_lapsed(patterns: &[String], wanted: &BTreeMap<String, &str>, directory: &Path) {
+    let Some(last) = Remembered::exclusions(directory).filter(|last| last.plain == patterns) else { return };
+    for reading in last.readings.keys().filter(|reading| !wanted.contains_key(*reading)) {
+        log!(
+            "warning: the same --exclude left out /{reading} in the last run, but no longer matches it in {}, so it is \
+             uploaded. Begin the pattern with the directory's new path",
+            directory.display()
+        );
+    }
 }
 
 /// The shell reads `*/` as any folder, also the directory itself, and expands braces. No reading does.

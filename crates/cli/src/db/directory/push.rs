@@ -11,6 +11,7 @@ use anyhow::Result;
 use highwater_client::{Nodes, Options};
 use highwater_parallel::Jobs;
 use highwater_protect::counted;
+use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::engine::Inspection;
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
@@ -35,6 +36,15 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
     let inventory = complete_inventory(directory)?;
     if let Some(root) = held_push::root_of(&directory.canonicalize()?) {
         held_push::await_files(root, timeout_s.map(Duration::from_secs))?;
+        if let Some(files) = inventory.files.as_ref().filter(|files| !files.running) {
+            eprintln!(
+                "highwater: warning: `protect` is not running, so files that have changed since its stop are not sent. \
+                 `highwater protect{} {} {} -- true`, with your other flags, sends them",
+                key_flag(&files.url),
+                quoted(&files.url),
+                quoted(root.display())
+            );
+        }
     }
     let new = Vec::from_iter(inventory.without_stream().cloned());
     let files = inventory.replicated;

@@ -58,7 +58,12 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         match list::below(url, nodes.cloned()) {
             Ok(below) if below.is_directory() => return restore_listed(arguments, below, nodes),
             Err(error) if file.is_dir() || only.is_some() => return Err(error),
-            Ok(_) if only.is_some() => {
+            Ok(below) if only.is_some() => {
+                if !below.is_database
+                    && let Some((above, path)) = selection::split(url, nodes)
+                {
+                    return restore_inside(arguments, above, path, nodes);
+                }
                 let text = format!("--only needs a protected directory, and there is none at {url}");
                 return Err(exit::coded(Code::NotFound, text));
             }
@@ -128,7 +133,6 @@ fn restore_listed(arguments: &Arguments, below: holder::Below, nodes: Option<&No
     let has_own_start = below.other_streams.iter().flatten().any(|it| format!("/{it}") == DirectoryStream::SUFFIX);
     if !below.has_files()
         && !has_own_start
-        && arguments.only.is_none()
         && let Some((above, path)) = selection::split(url, nodes)
         && !DirectoryStream::exists(url, &files::options(nodes)).map_err(exit::of)?
     {
@@ -142,6 +146,11 @@ fn restore_listed(arguments: &Arguments, below: holder::Below, nodes: Option<&No
 /// Restores one path of the directory at `url` as the target, or a file into a target that is a directory.
 fn restore_inside(arguments: &Arguments, url: &str, from: PathBuf, nodes: Option<&Nodes>) -> Result<()> {
     let Arguments { file, at, json, .. } = arguments;
+    if let Some(typed) = &arguments.only {
+        let only = Only::below(&from, typed);
+        let selection = Selection::read(url, list::below(url, nodes.cloned())?, &only, *at, nodes)?;
+        return directory::restore(url, selection, &only, file, nodes, *json);
+    }
     let only = Only { typed: from.clone(), readings: vec![Selector::Path(from.clone())] };
     let selection = Selection::read(url, list::below(url, nodes.cloned())?, &only, *at, nodes)?;
     let first = selection.files.as_ref().and_then(|files| files.list(&selection.only).next());

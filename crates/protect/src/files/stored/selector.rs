@@ -19,6 +19,13 @@ pub enum Selector {
         /// Its path in the target. The empty one is the target itself.
         to: PathBuf,
     },
+    /// Some paths of a folder, which takes the place of the root.
+    Below {
+        /// The stored folder.
+        folder: PathBuf,
+        /// What it covers there.
+        inner: Box<Self>,
+    },
 }
 
 impl Selector {
@@ -43,6 +50,7 @@ impl Selector {
     pub fn matches(&self, name: impl AsRef<Path>) -> bool {
         match self {
             Self::Path(path) | Self::Renamed { from: path, .. } => name.as_ref().starts_with(path),
+            Self::Below { folder, inner } => name.as_ref().strip_prefix(folder).is_ok_and(|rest| inner.matches(rest)),
             Self::Pattern(pattern) => with_folders(name.as_ref()).any(|path| path_matches(pattern, path)),
         }
     }
@@ -50,7 +58,10 @@ impl Selector {
     /// Where a restore puts this path, or a folder above it. `None` if it has no place in the target.
     #[must_use]
     pub fn destination(&self, name: &Path) -> Option<PathBuf> {
-        let Self::Renamed { from, to } = self else { return Some(name.to_owned()) };
-        Some(to.iter().chain(name.strip_prefix(from).ok()?).collect())
+        match self {
+            Self::Path(_) | Self::Pattern(_) => Some(name.to_owned()),
+            Self::Renamed { from, to } => Some(to.iter().chain(name.strip_prefix(from).ok()?).collect()),
+            Self::Below { folder, inner } => inner.destination(name.strip_prefix(folder).ok()?),
+        }
     }
 }

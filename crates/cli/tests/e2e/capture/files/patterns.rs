@@ -167,3 +167,13 @@ fn an_excluded_folder_is_not_called_protected() {
         place.run("db retention data/media 90d").fails(0, &["warning", "whole protected directory"]);
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_pattern_that_a_renamed_directory_has_outdated_gets_a_warning() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/photo", "tea");
+    place.run("protect --files --exclude data/.env URL data/ -- true").ok();
+    fs::rename(place.path("data"), place.path("site")).unwrap();
+    place.run("protect --exclude data/.env URL site/ -- true").fails(0, &["left out /.env in the last run"]);
+}

@@ -122,3 +122,33 @@ fn history_takes_the_local_path_of_a_stored_file() {
     let expected = place.run("db history URL --only media/a.txt --json").json();
     assert_eq!(place.run("db history data/media/a.txt --json").json(), expected);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn only_covers_the_files_below_the_url_of_a_folder() {
+    let place = Place::new(Kind::Folder);
+    for name in ["t/acme/up.jpg", "t/other/up.txt", "acme/up.jpg"] {
+        write(&place, &format!("data/{name}"), name);
+    }
+    place.sql("--files URL data/", "data/t/acme/m.db", CREATE).ok();
+    place.run("restore URL/t folder --only acme").ok();
+    place.run("restore URL/t pattern --only '*.jpg'").ok();
+    for target in ["folder", "pattern"] {
+        assert_eq!(read(&place, &format!("{target}/acme/up.jpg")).unwrap(), "t/acme/up.jpg");
+        assert!(!place.path(target).join("other").exists());
+        assert_eq!(place.path(target).join("acme/m.db").exists(), target == "folder");
+    }
+    place.run("restore URL/t/other plain --only up.txt").ok();
+    assert_eq!(read(&place, "plain/up.txt").unwrap(), "t/other/up.txt");
+    assert_eq!(listed(&place, "URL/t '*.jpg'"), "t/acme/up.jpg");
+    assert!(place.run("db history URL/t --only acme/up.jpg").ok().contains("t/acme/up.jpg"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn push_without_a_run_names_the_command_that_sends_files() {
+    let (place, _) = album(Kind::Folder);
+    write(&place, "data/late", "tea");
+    place.follow(place.run("db push data").fails(0, &["are not sent"]), "protect").ok();
+    assert_eq!(listed(&place, "URL late"), "late");
+}

@@ -90,7 +90,10 @@ pub(super) fn retention(
     if subject.is_directory && window.is_some() && !subject.members.is_empty() {
         eprintln!("highwater: this covers the databases that exist now; `protect --retention` also covers later ones");
         if subject.has_files {
-            eprintln!("highwater: the other files take the longest of these windows once `protect` is running");
+            eprintln!(
+                "highwater: the other files take the longest of these windows once `protect` is running. After a \
+                 database was deleted, only `protect --retention` shortens theirs"
+            );
         }
     }
     let Some(path) = &subject.path else {

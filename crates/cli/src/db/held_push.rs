@@ -18,6 +18,13 @@ pub(super) fn root_of(path: &Path) -> Option<&Path> {
     path.ancestors().find(|folder| files::Status::of(folder).is_some())
 }
 
+/// The command that sends the files of a stopped directory. Without its patterns, it would upload what they leave out.
+pub(super) fn sending_start(root: &Path, url: &str) -> String {
+    let patterns = files::Status::patterns(root).into_iter().map(|pattern| format!(" --exclude={}", quoted(pattern)));
+    let flags = key_flag(url) + &String::from_iter(patterns);
+    format!("`highwater protect{flags} {} {} -- true`", quoted(url), quoted(root.display()))
+}
+
 /// Waits until `is_done`, or fails unless `protect` is running.
 pub(super) fn wait(
     root: &Path,
@@ -42,8 +49,7 @@ fn wait_explaining(
             return Ok(());
         }
         if !status.running {
-            let (url, directory) = (&status.url, quoted(root.display()));
-            let command = format!("`highwater protect{} {} {directory} -- true`", key_flag(url), quoted(url));
+            let (directory, command) = (quoted(root.display()), sending_start(root, &status.url));
             let text = format!(
                 "{directory} may have unsent files, which must precede its commits. {command}, with your other flags, sends both"
             );

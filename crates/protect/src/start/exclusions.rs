@@ -6,7 +6,7 @@ use crate::error::Result;
 use crate::files::{PathKind, Remembered, Selector, Stored};
 use crate::inventory::protected_roots;
 use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
-use crate::tree::exclude::{Exclusions, is_excluded, with_folders};
+use crate::tree::exclude::{Exclusions, is_excluded, is_negated, with_folders};
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, glob, names, readings};
 use highwater_sqlite::capture::{Options, quoted};
@@ -27,15 +27,12 @@ pub(super) fn decide(
     warn_of_plain_only("--leave-alone", &config.left_alone, &config.path);
     let mut exclusions = Exclusions::plain(patterns);
     let wanted = wanted_readings(patterns, &config.path);
-    // The readings would leave out the very path that the user means to keep.
-    if let Some(negation) = patterns.iter().find(|pattern| pattern.starts_with('!')) {
+    for negation in patterns.iter().filter(|pattern| pattern.starts_with('!')) {
         log!(
-            "warning: {} brings no path back, because ! is matched literally. Until you remove it, every pattern is read \
-             only from inside {}, with ** as *",
-            flag(negation),
-            config.path.display()
+            "warning: {} brings no path back from a plain pattern, or from a folder that is left out. It only keeps that \
+             name, in any folder, from the patterns with ** or with the directory's own path",
+            flag(negation)
         );
-        return Ok(exclusions);
     }
     warn_of_lapsed(patterns, &wanted, &config.path);
     if wanted.is_empty() {
@@ -150,8 +147,9 @@ impl Known {
             // A file such as `trade-journal` is left out together with `trade`.
             let owner = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
             let is_folder = |it: &Path| it != path || *kind == PathKind::Folder;
-            for name in
-                with_folders(path).chain(owner.as_deref()).filter(|it| readings::matches(reading, it, is_folder))
+            for name in with_folders(path)
+                .chain(owner.as_deref())
+                .filter(|it| readings::matches(reading, it, is_folder) && !is_negated(patterns, it))
             {
                 matched.insert(name.to_string_lossy().into_owned());
                 has_only_files &= !is_folder(name) && *kind != PathKind::Database;

@@ -31,16 +31,27 @@ impl Exclusions {
             self.readings
                 .iter()
                 .any(|(reading, kept)| readings::matches(reading, path, is_folder) && !is_kept(kept, path))
+                && !is_negated(&self.plain, path)
         };
         is_excluded(&self.plain, relative) || with_folders(relative).any(is_read)
     }
 }
 
-/// A spared file may become a database, which is protected only together with the files beside it.
 fn is_kept(kept: &BTreeSet<String>, path: &Path) -> bool {
-    let text = path.to_string_lossy();
-    let mut names = SQLITE_SUFFIXES.into_iter().chain([CAPTURE_SUFFIX, ""]).filter_map(|it| text.strip_suffix(it));
-    names.any(|name| kept.contains(name))
+    with_database(&path.to_string_lossy()).any(|name| kept.contains(name))
+}
+
+/// Whether a pattern that begins with `!` ends in this name. No reading may leave out what the user means to keep.
+pub(crate) fn is_negated(patterns: &[String], path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let mut negations =
+        patterns.iter().filter_map(|pattern| Path::new(pattern.strip_prefix('!')?).file_name()?.to_str());
+    negations.any(|negation| with_database(&name).any(|name| glob_matches(negation, name.as_ref())))
+}
+
+/// The name, and that of the database which it would lie beside. A database is protected only together with those files.
+fn with_database(name: &str) -> impl Iterator<Item = &str> {
+    SQLITE_SUFFIXES.into_iter().chain([CAPTURE_SUFFIX, ""]).filter_map(|suffix| name.strip_suffix(suffix))
 }
 
 /// The path, and the folders between it and the root.

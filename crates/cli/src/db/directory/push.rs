@@ -11,7 +11,6 @@ use anyhow::Result;
 use highwater_client::{Nodes, Options};
 use highwater_parallel::Jobs;
 use highwater_protect::counted;
-use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::engine::Inspection;
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
@@ -39,10 +38,8 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
         if let Some(files) = inventory.files.as_ref().filter(|files| !files.running) {
             eprintln!(
                 "highwater: warning: `protect` is not running, so files that have changed since its stop are not sent. \
-                 `highwater protect{} {} {} -- true`, with your other flags, sends them",
-                key_flag(&files.url),
-                quoted(&files.url),
-                quoted(root.display())
+                 {}, with your other flags, sends them",
+                held_push::sending_start(root, &files.url)
             );
         }
     }

@@ -24,6 +24,8 @@ use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
 use highwater_sqlite::capture::{Event, FileGuard as _, Pacer, Retention, key_flag, quoted};
 use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
@@ -53,6 +55,10 @@ struct Cutting {
     background: Background,
     exceptions: Exceptions,
     retention: Option<Retention>,
+    /// The databases whose windows were last looked at.
+    window_sources: BTreeSet<PathBuf>,
+    /// A database has gone since the operator last chose a window, so those of the others must not shorten the history.
+    keeps_window: bool,
     started: Instant,
     pacer: Pacer,
     cut_at: Instant,
@@ -73,6 +79,7 @@ pub(super) fn run(
     members: Arc<dyn Members>,
     retention: Option<Retention>,
 ) -> Result<()> {
+    let first_members = members.all().iter().map(|it| it.name.file.clone()).collect();
     while opening.is_late() {
         let error = opening.claim_late().err();
         shared.barrier.activity.trouble.locked().clone_from(&error);
@@ -88,6 +95,8 @@ pub(super) fn run(
     let scanned = shared.clone();
     std::thread::Builder::new().name("mappings".into()).spawn(move || mappings::run(&scanned))?;
     let mut cutting = Cutting {
+        window_sources: first_members,
+        keeps_window: retention.is_none() && !cutter.catalog.deleted_databases.is_empty(),
         cutter,
         shared,
         background: Background::new(),
@@ -187,6 +196,8 @@ impl Cutting {
                     // The command may still be writing the file.
                     let Some(window) = requested_retention(&file) else { continue };
                     self.retention = Some(window);
+                    self.window_sources.clear();
+                    self.keeps_window = false;
                     self.follow_retention();
                 }
                 _ => self.cutter.add_logs(),
@@ -287,9 +298,13 @@ impl Cutting {
         let catalog = &self.cutter.catalog;
         let current = (catalog.cuts > 0).then_some(Retention(catalog.retention_ms));
         let databases = self.cutter.host.members.all();
+        let sources = BTreeSet::from_iter(databases.iter().map(|it| it.name.file.clone()));
+        self.keeps_window |= !self.window_sources.is_subset(&sources);
+        self.window_sources = sources;
+        let kept = if self.keeps_window { current } else { None };
         // A new database has the default window for a moment, before it gets that of the files.
         let opened = databases.iter().filter(|it| it.capture.logged_commit() > 0);
-        let windows = opened.filter_map(|it| it.capture.retention()).chain(self.retention);
+        let windows = opened.filter_map(|it| it.capture.retention()).chain(self.retention).chain(kept);
         let longest = windows.max_by_key(|window| window.0.unwrap_or(u64::MAX));
         let window = longest.or(current).unwrap_or(Retention(Some(RETENTION_MS_DEFAULT)));
         *self.shared.barrier.retention.locked() = Some(window);

@@ -151,3 +151,20 @@ fn help_leads_with_a_bucket_and_hides_flags_without_effect() {
         place.run(line).ok();
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deleting_a_database_does_not_shorten_the_history_of_the_files() {
+    let place = Place::new(Kind::Folder);
+    let days = || place.run("db status URL --json").json()["files"]["retention_ms"].as_u64().map(|ms| ms / 86_400_000);
+    for file in ["data/app.db", "data/cache.db"] {
+        place.sql("--files --retention 30d URL data/", file, CREATE).ok();
+    }
+    place.run("db retention data/cache.db 2d").ok();
+    for command in ["rm data/app.db", "true"] {
+        place.run(&format!("protect URL data/ -- {command}")).ok();
+        assert_eq!(days(), Some(30), "{command}");
+    }
+    place.run("protect --retention 3d URL data/ -- true").ok();
+    assert_eq!(days(), Some(3));
+}

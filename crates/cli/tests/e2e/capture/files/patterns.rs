@@ -177,3 +177,14 @@ fn a_pattern_that_a_renamed_directory_has_outdated_gets_a_warning() {
     fs::rename(place.path("data"), place.path("site")).unwrap();
     place.run("protect --exclude data/.env URL site/ -- true").fails(0, &["left out /.env in the last run"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn neither_a_negation_nor_printed_advice_uploads_a_secret() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/.env", "secret");
+    write(&place, "data/.env.example", "tea");
+    place.run("protect --files URL data/ --exclude '**/.env*' --exclude '!.env.example' -- true").ok();
+    place.follow(place.run("db push data").fails(0, &[]), "protect").ok();
+    assert_eq!(listed(&place, "URL"), ".env.example");
+}

@@ -22,7 +22,7 @@ pub(super) fn root_of(path: &Path) -> Option<&Path> {
 pub(super) fn sending_start(root: &Path, url: &str) -> String {
     let patterns = files::Status::patterns(root).into_iter().map(|pattern| format!(" --exclude={}", quoted(pattern)));
     let flags = key_flag(url) + &String::from_iter(patterns);
-    format!("`highwater protect{flags} {} {} -- true`", quoted(url), quoted(root.display()))
+    format!("`highwater protect{} {} {} -- true`", flags, quoted(url), quoted(root.display()))
 }
 
 /// Waits until `is_done`, or fails unless `protect` is running.

@@ -23,7 +23,6 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
     if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
         let capture = CaptureStatus::of(file).unwrap_or_default();
         let directory = file.ancestors().find_map(|root| Some((root, highwater_protect::files::Status::of(root)?.url)));
-        let is_missing = !file.exists();
         let file = file.display();
         if capture.running {
             let condition =
@@ -37,7 +36,6 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
                 quoted(root.display()),
                 quoted(&url)
             ),
-            None if is_missing => format!("{file} does not exist, and is not bound to a stream; check the path"),
             None => format!(
                 "{file} is not bound to a stream; bind it with `highwater db bind {file} URL`, or run it under `highwater protect`"
             ),

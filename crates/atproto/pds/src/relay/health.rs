@@ -48,6 +48,21 @@ impl<'a> Check<'a> {
     }
 }
 
+/// What the firehose can have delivered.
+#[derive(Debug, Clone, Copy, Default)]
+struct Firehose {
+    /// The highest number at startup, if the relay had confirmed an event by then.
+    started_at: Option<u64>,
+    /// No subscriber has been sent an event up to this one since startup.
+    unsent_through: u64,
+    expired_through: u64,
+    /// A restore announces the accounts above this number, which replaces the earlier events.
+    floor: u64,
+    /// The last future cursor that prompted a check.
+    future_cursor: u64,
+    check_from: u64,
+}
+
 /// What has happened since startup, which decides what may be sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 enum Phase {
@@ -149,7 +164,7 @@ pub struct Health {
     ahead_at: Option<u64>,
     /// A subscriber's cursor that got `FutureCursor`, until the relay reports its own.
     rejected_cursor: Option<u64>,
-    firehose: gaps::Firehose,
+    firehose: Firehose,
     phase: Phase,
     /// Only a subscriber has prompted the checks. It may be a stranger, so they begin no fault.
     is_prompted: bool,

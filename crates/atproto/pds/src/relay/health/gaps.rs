@@ -3,24 +3,9 @@
 //!
 //! Anyone can subscribe with any cursor, so every finding needs the configured relay's own report.
 
-use super::{Check, Doubt, Health, Phase, Verdict};
+use super::{Check, Doubt, Firehose, Health, Phase, Verdict};
 use crate::relay::{Local, SETTLE_MS};
 use crate::state::State;
-
-/// What the firehose can have delivered.
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Firehose {
-    /// The highest number at startup, if the relay had confirmed an event by then.
-    pub started_at: Option<u64>,
-    /// No subscriber has been sent an event up to this one since startup.
-    pub unsent_through: u64,
-    pub expired_through: u64,
-    /// A restore announces the accounts above this number, which replaces the earlier events.
-    pub floor: u64,
-    /// The last future cursor that prompted a check.
-    pub future_cursor: u64,
-    pub check_from: u64,
-}
 
 impl Health {
     /// Takes this server's state after a response, before [`Self::checked`]. `lowest_cursor` is the lowest of any

@@ -1,7 +1,6 @@
 //! Stores the verdict on a relay, so that it outlasts a restart or a change of leader.
 
-use super::gaps::Firehose;
-use super::{Cursor, Doubt, Health, Phase, Verdict};
+use super::{Cursor, Doubt, Firehose, Health, Phase, Verdict};
 use crate::relay::cursors::{cursor_name, stored_cursor};
 use crate::relay::introduction::Introduction;
 use crate::relay::stored::{self, Entry};

@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::files::{Remembered, Status};
+use crate::leftovers::has_departed;
 use crate::names::stream_url;
 use crate::tree::classify::{CAPTURE_SUFFIX, DIRECTORY_RECORD, with_suffix};
 use crate::tree::exclude::Exclusions;
@@ -113,7 +114,7 @@ impl Inventory {
     pub fn of(directory: &Path) -> Result<Self, Error> {
         let directory = directory.canonicalize()?;
         let mut found = Tree::new(OsFiles::default(), directory.clone(), &Exclusions::default()).scan(&|_| false)?;
-        found.captured.retain(|file| !is_left_by_move(file));
+        found.captured.retain(|file| !is_left_by_move(file) && !has_departed(file));
         let roots = protected_roots(found.captured.union(&found.databases));
         // `None` outside any protected directory.
         let is_left_out = |path: &Path| {
@@ -162,6 +163,12 @@ impl Inventory {
             inventory.gaps.retain(|path| inventory.uncovered.contains_key(path));
         }
         Ok(inventory)
+    }
+
+    /// Whether the program has deleted or renamed one of the databases since the walk.
+    #[must_use]
+    pub fn is_gone(file: &Path) -> bool {
+        has_departed(file) && matches!(bound_to(&OsDisk::default(), file), Ok(None))
     }
 
     /// The uncovered paths that are databases.

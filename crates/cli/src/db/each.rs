@@ -51,6 +51,10 @@ pub(super) fn run_with_files(
             }
             return result;
         }
+        if result.is_err() && member.is_gone() {
+            eprintln!("highwater: {} has been deleted or renamed meanwhile", member.name);
+            continue;
+        }
         page.value["name"] = member.name.as_str().into();
         if let Err(error) = result {
             eprintln!("highwater: {}: {error:#}", member.name);

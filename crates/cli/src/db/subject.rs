@@ -8,6 +8,7 @@ use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
+use highwater_protect::inventory::Inventory;
 use highwater_protect::names::stream_url;
 use highwater_protect::ownership::owners_below;
 use highwater_protect::record::FILES;
@@ -47,6 +48,12 @@ pub(super) struct Member {
     pub url: String,
     /// `None` if the argument is a URL.
     pub file: Option<PathBuf>,
+}
+
+impl Member {
+    pub fn is_gone(&self) -> bool {
+        self.file.as_deref().is_some_and(Inventory::is_gone)
+    }
 }
 
 pub(super) fn resolve(operand: &Operand, prefer: Prefer, nodes: Option<&Nodes>) -> Result<Subject> {
@@ -89,6 +96,7 @@ fn at_path(path: &Path) -> Result<Subject> {
         let name = file.strip_prefix(&root)?.to_string_lossy().into_owned();
         members.push(Member { name, url: url_of(&file), file: Some(file) });
     }
+    members.retain(|member| !member.is_gone());
     let mut urls = members.iter().map(|member| member.url.strip_suffix(&stream_url("", &member.name)));
     let first = urls.next().flatten();
     let shared = if urls.all(|url| url == first) { first } else { None };

@@ -11,6 +11,7 @@ use anyhow::Result;
 use highwater_client::{Nodes, Options};
 use highwater_parallel::Jobs;
 use highwater_protect::counted;
+use highwater_protect::inventory::Inventory;
 use highwater_sqlite::engine::Inspection;
 use highwater_sqlite::replicator::ConnectOptions;
 use serde_json::json;
@@ -63,6 +64,7 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
         let timeout = if is_short { Some(FIRST_TURN) } else { left };
         let Some(result) = push_one(file, timeout, nodes).transpose() else { return Turn::NothingPending };
         match &result {
+            Err(_) if Inventory::is_gone(file) => return Turn::NothingPending,
             Err(error) if is_short && started.elapsed() >= FIRST_TURN && exit::is(error, Status::Later) => {
                 eprintln!("highwater: {}: will try again after the others: {error:#}", file.display());
                 return Turn::Postponed;

@@ -67,6 +67,7 @@ impl Row {
 pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
     let mut inventory = inventory(directory)?;
     let mut rows = Vec::from_iter(inventory.replicated.difference(&inventory.excluded).map(|file| Row::of(file)));
+    rows.retain(|row| !Inventory::is_gone(&row.file));
     rows.extend(inventory.without_stream().filter_map(|file| Row::before_upload(file)));
     for row in &rows {
         inventory.uncovered.remove(&row.file);

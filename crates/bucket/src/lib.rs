@@ -41,8 +41,8 @@ mod tests;
 
 pub use buckets::{Buckets, Settings};
 pub use error::Error;
+pub use highwater_objects::uploaded_bytes;
 pub use highwater_objects::{Condition, Fault, Listed, Object, Objects, Pending, Scheme, Store};
-pub use meter::uploaded_bytes;
 pub use protocol::{Found, Inventory};
 #[doc(hidden)]
 pub use standalone::Standalone;

@@ -4,7 +4,6 @@ use highwater_base::Lock as _;
 use highwater_objects::{Condition, Listed, Object, Objects, Pending};
 use std::collections::VecDeque;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 const WINDOW: Duration = Duration::from_secs(60);
@@ -51,22 +50,6 @@ impl Meter {
     }
 }
 
-static UPLOADED_BYTES: AtomicU64 = AtomicU64::new(0);
-
-/// The bytes that buckets have received from this process, after compression.
-#[must_use]
-pub fn uploaded_bytes() -> u64 {
-    UPLOADED_BYTES.load(Ordering::Relaxed)
-}
-
-fn count_bytes(bytes: usize, upload: Pending<'_, bool>) -> Pending<'_, bool> {
-    Box::pin(async move {
-        let is_stored = upload.await?;
-        UPLOADED_BYTES.fetch_add(bytes as u64, Ordering::Relaxed);
-        Ok(is_stored)
-    })
-}
-
 /// Counts the requests that pass through it. A listing counts once, however many pages it has.
 pub(crate) struct Metered<'a> {
     pub objects: Box<dyn Objects + 'a>,
@@ -81,7 +64,7 @@ impl Objects for Metered<'_> {
 
     fn put<'a>(&'a self, name: &'a str, bytes: Vec<u8>, condition: Condition) -> Pending<'a, bool> {
         self.meter.count(Price::PutOrList);
-        count_bytes(bytes.len(), self.objects.put(name, bytes, condition))
+        self.objects.put(name, bytes, condition)
     }
 
     fn put_after<'a>(
@@ -92,7 +75,7 @@ impl Objects for Metered<'_> {
         condition: Condition,
     ) -> Pending<'a, bool> {
         self.meter.count(Price::PutOrList);
-        count_bytes(bytes.len(), self.objects.put_after(turn, name, bytes, condition))
+        self.objects.put_after(turn, name, bytes, condition)
     }
 
     fn list<'a>(&'a self, folder: &'a str, after: Option<&'a str>, limit: usize) -> Pending<'a, Vec<Listed>> {

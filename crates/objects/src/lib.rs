@@ -7,7 +7,7 @@
 //! - `store`: what a provider must offer; `location`: URLs; `spelling`: advice for the URLs of Litestream
 //! - `cloud`: S3, Google Cloud Storage and Azure, with one module each; `profile`: their credentials as text
 //! - `folder`, `mounts`, `blocking`: a directory as a provider; `memory`: a provider with faults, for simulations
-//! - `seal`: the frame and the cipher of an object
+//! - `seal`: the frame and the cipher of an object; `traffic`: the bytes sent
 //!
 //! # Invariants
 //! - A decision about a failure uses its status and the provider's error code, never its message.
@@ -29,7 +29,9 @@ pub mod profile;
 pub mod seal;
 mod spelling;
 mod store;
+mod traffic;
 
 pub use folder::FileSystem;
 pub use location::{Location, LocationError, Scheme};
 pub use store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
+pub use traffic::uploaded_bytes;

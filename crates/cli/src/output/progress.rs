@@ -20,6 +20,8 @@ pub struct Progress {
     link: Option<fn() -> u64>,
     /// Rates count from the first report, because what was done by then took an unknown time.
     first: Option<Sample>,
+    /// The link's rate counts from here, once the connections' buffers have filled.
+    steady: Option<Sample>,
     printed_at: Instant,
 }
 
@@ -38,7 +40,7 @@ impl Progress {
             bar.set_style(style);
         }
         bar.set_prefix(what);
-        Self { bar, what, link: None, first: None, printed_at: Instant::now() }
+        Self { bar, what, link: None, first: None, steady: None, printed_at: Instant::now() }
     }
 
     /// Shows the rate of the link to a bucket, which compression makes lower than that of the work.
@@ -53,17 +55,20 @@ impl Progress {
         let now = Sample { at: Instant::now(), done, sent: self.link.map(|count| count()) };
         self.first.take_if(|first| first.done > done);
         let first = *self.first.get_or_insert(now);
+        if now.at - first.at >= RATE_TIME_MIN && now.sent > Some(0) {
+            self.steady.get_or_insert(now);
+        }
         if !self.bar.is_hidden() {
             self.bar.set_length(total.max(done));
             self.bar.set_position(done);
-            self.bar.set_message(describe_pace(first, now, total));
+            self.bar.set_message(describe_pace(first, self.steady, now, total));
         } else if self.printed_at.elapsed() >= LINE_INTERVAL {
             eprintln!(
                 "{}: {} of {}{}",
                 self.what,
                 HumanBytes(done),
                 HumanBytes(total),
-                describe_pace(first, now, total)
+                describe_pace(first, self.steady, now, total)
             );
             self.printed_at = now.at;
         }
@@ -77,22 +82,23 @@ impl Drop for Progress {
 }
 
 /// The average rate and the time left. Uploads end in bursts, so a recent rate would swing widely.
-fn describe_pace(first: Sample, now: Sample, total: u64) -> String {
-    let (time, done) = (now.at - first.at, now.done - first.done);
-    if time >= RATE_TIME_MIN && done == 0 && now.sent.is_some() {
-        return ", not counting the parts that are on their way".to_owned();
-    }
-    if time < RATE_TIME_MIN || done == 0 {
-        return String::new();
-    }
-    let rate = |bytes: u64| HumanBytes((bytes as f64 / time.as_secs_f64()) as u64);
-    let rate = match now.sent.zip(first.sent).map(|(now, first)| now - first) {
-        None => format!("{}/s", rate(done)),
-        // Only the uploads that a bucket has confirmed are counted.
-        Some(0) => format!("{}/s before compression", rate(done)),
-        Some(sent) => format!("at least {}/s on the link", rate(sent)),
+fn describe_pace(first: Sample, steady: Option<Sample>, now: Sample, total: u64) -> String {
+    let rate = |bytes: u64, since: Sample| {
+        let time = now.at - since.at;
+        (time >= RATE_TIME_MIN && bytes > 0).then(|| HumanBytes((bytes as f64 / time.as_secs_f64()) as u64))
     };
-    let left_s = time.as_secs_f64() * total.saturating_sub(now.done) as f64 / done as f64;
+    let done = now.done - first.done;
+    let of_link = steady.and_then(|steady| rate(now.sent? - steady.sent?, steady));
+    let rate = match (of_link, rate(done, first)) {
+        (Some(rate), _) => format!("{rate}/s on the link"),
+        (None, Some(rate)) if now.sent.is_some() => format!("{rate}/s before compression"),
+        (None, Some(rate)) => format!("{rate}/s"),
+        (None, None) => return String::new(),
+    };
+    if done == 0 {
+        return format!(" confirmed, {rate}");
+    }
+    let left_s = (now.at - first.at).as_secs_f64() * total.saturating_sub(now.done) as f64 / done as f64;
     format!(", {rate}, about {} left", HumanDuration(Duration::from_secs((left_s.ceil() as u32).into())))
 }
 
@@ -101,14 +107,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_rate_counts_neither_earlier_work_nor_compression() {
+    fn the_rate_counts_neither_earlier_work_nor_compression_nor_buffers() {
         let first = Sample { at: Instant::now(), done: 300 << 20, sent: Some(0) };
-        let after =
-            |seconds| Sample { at: first.at + Duration::from_secs(seconds), done: 400 << 20, sent: Some(40 << 20) };
-        assert_eq!(describe_pace(first, after(1), 600 << 20), "");
-        assert_eq!(
-            describe_pace(first, after(10), 600 << 20),
-            ", at least 4.00 MiB/s on the link, about 20 seconds left"
-        );
+        // Buffers take 16 MiB at once, and the link 4 MiB a second.
+        let after = |seconds, done: u64| Sample {
+            at: first.at + Duration::from_secs(seconds),
+            done: done << 20,
+            sent: Some((16 + 4 * seconds) << 20),
+        };
+        let pace = |now| describe_pace(first, Some(after(2, 300)), now, 600 << 20);
+        assert_eq!(describe_pace(first, None, after(1, 400), 600 << 20), "");
+        assert_eq!(pace(after(5, 300)), " confirmed, 4.00 MiB/s on the link");
+        assert_eq!(pace(after(10, 400)), ", 4.00 MiB/s on the link, about 20 seconds left");
     }
 }

@@ -3,6 +3,7 @@
 //! A provider stores nothing of a PUT whose body is shorter than its `Content-Length`. So objects that must be created
 //! in order can still cross the link together.
 
+use crate::traffic::UPLOADED_BYTES;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -11,6 +12,7 @@ use hyper::body::{Body, Frame, SizeHint};
 use std::collections::VecDeque;
 use std::io;
 use std::pin::Pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use tokio::sync::watch;
@@ -66,6 +68,7 @@ impl Body for Upload {
             self.chunks.push_front(chunk.split_off(frame_bytes));
         }
         self.left -= chunk.len() as u64;
+        UPLOADED_BYTES.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         self.sent.send_modify(|sent| *sent += chunk.len() as u64);
         Poll::Ready(Some(Ok(Frame::data(chunk))))
     }

@@ -186,7 +186,7 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     let was_stopped = status.is_none() && !config.command.is_empty();
     assert!(failure.is_some() || captures.has_successor() || !was_stopped, "the program is stopped only for a reason");
     if databases.is_empty() && failure.is_none() && captures.files.is_none() {
-        log!("{} has no database, so nothing was replicated; check its path", config.path.display());
+        log!("{} has no database, so nothing was replicated; check its path and any --exclude", config.path.display());
     }
     let has_gap = captures.view().gap.is_some() || databases.iter().any(|database| may_miss_commits(database));
     let files = captures.files.as_ref().map_or(Ok(true), |files| files.finish(failure.as_ref()));

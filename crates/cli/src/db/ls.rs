@@ -2,7 +2,7 @@
 
 use super::remote::{Download, scratch_directory};
 use super::selection::{self, Only, Selection, existed};
-use super::subject::{Prefer, resolve};
+use super::subject::{Prefer, resolve, url_of};
 use super::{holder, list, oldest, times};
 use crate::addresses::Operand;
 use crate::exit::{self, Status};
@@ -65,7 +65,19 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 }
 
 fn url_of_path(operand: &Operand, nodes: Option<&Nodes>) -> Result<String> {
-    let as_bucket = format!("If it is a bucket, give file://{}", operand.path.canonicalize()?.display());
+    let path = operand.path.canonicalize()?;
+    let inside = path.ancestors().skip(1).find_map(|root| {
+        let url = highwater_protect::files::Status::of(root)?.url;
+        Some(stream_url(&url, path.strip_prefix(root).ok()?.to_str()?))
+    });
+    let as_bucket = format!("If it is a bucket, give file://{}", path.display());
+    // A database or a directory in there may have a URL of its own.
+    if let Some(url) = inside
+        && url_of(&path).is_empty()
+        && highwater_protect::files::Status::of(&path).is_none()
+    {
+        return Ok(url);
+    }
     Ok(resolve(operand, Prefer::Path, nodes).map_err(|error| exit::with_advice(&error, &as_bucket))?.url)
 }
 

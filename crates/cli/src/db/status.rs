@@ -23,6 +23,7 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
     if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
         let capture = CaptureStatus::of(file).unwrap_or_default();
         let directory = file.ancestors().find_map(|root| Some((root, highwater_protect::files::Status::of(root)?.url)));
+        let missing = if file.exists() { "" } else { " does not exist, so check its path. It" };
         let file = file.display();
         if capture.running {
             let condition =
@@ -31,13 +32,13 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
         }
         let message = match directory {
             Some((root, url)) => format!(
-                "{file} is no captured database. `highwater status {}` shows its directory, and `highwater ls {}` \
+                "{file}{missing} is no captured database. `highwater status {}` shows its directory, and `highwater ls {}` \
                  lists what is stored",
                 quoted(root.display()),
                 quoted(&url)
             ),
             None => format!(
-                "{file} is not bound to a stream; bind it with `highwater db bind {file} URL`, or run it under `highwater protect`"
+                "{file}{missing} is not bound to a stream; bind it with `highwater db bind {file} URL`, or run it under `highwater protect`"
             ),
         };
         return Err(exit::with(Status::NotFound, message));

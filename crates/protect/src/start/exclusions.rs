@@ -53,6 +53,7 @@ fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<Str
     for pattern in patterns {
         warn_of_ambiguity(pattern, directory);
         warn_of_shell_syntax(pattern, directory);
+        warn_of_leading_star(pattern, patterns);
         for reading in readings::of(pattern, directory) {
             if readings::is_root(&reading) {
                 log!(
@@ -81,16 +82,26 @@ fn warn_of_lapsed(patterns: &[String], wanted: &BTreeMap<String, &str>, director
     }
 }
 
-/// The shell reads `*/` as any folder, also the directory itself, and expands braces. No reading does.
+/// For the shell, `*/` can be the directory itself. No reading takes it so, because `*/app.db` may mean only the tenants.
+fn warn_of_leading_star(pattern: &str, patterns: &[String]) {
+    let Some(rest) = pattern.trim_start_matches("./").strip_prefix("*/").filter(|rest| !readings::is_root(rest)) else {
+        return;
+    };
+    // The path need not exist, since the program may write its secret later.
+    if !is_excluded(patterns, Path::new(rest.trim_end_matches('/'))) {
+        log!(
+            "warning: {} matches only in subfolders. To leave out {rest} too, add `{}`. If you mean only those, write `{}`",
+            flag(pattern),
+            flag(&format!("/{rest}")),
+            flag(&format!("/*/{rest}"))
+        );
+    }
+}
+
+/// The shell expands braces, and splits words. No reading does.
 fn warn_of_shell_syntax(pattern: &str, directory: &Path) {
     if readings::is_any_name(pattern.trim_start_matches("./").trim_matches('/')) {
         log!("warning: {} leaves out everything in {}, also its databases", flag(pattern), directory.display());
-    }
-    if let Some(name) = pattern.strip_prefix("*/")
-        && directory.join(name).is_file()
-    {
-        let advice = flag(&format!("/{name}"));
-        log!("warning: {} matches only in subfolders. To leave out {name} too, add `{advice}`", flag(pattern));
     }
     if pattern.split_once('{').and_then(|(_, rest)| rest.split_once('}')).is_some_and(|(list, _)| list.contains(',')) {
         log!("warning: {} matches its braces literally. Give one --exclude for each alternative", flag(pattern));
@@ -162,7 +173,13 @@ impl Known {
         // names would end their protection at the next rename, and leave a store without its newest files.
         let is_series = reading.rsplit('/').next().is_some_and(|name| name.contains(glob::WILDCARDS));
         let is_usable = has_only_files && !is_series && matched.len() <= KEPT_MAX;
-        let others = if is_usable { "A match at any other path is left out" } else { "So do new paths like them" };
+        let others = if is_usable {
+            "A match at any other path is left out"
+        } else if pattern.contains(glob::ANY_FOLDERS) {
+            "New paths like them are uploaded too, except where the pattern matches with one name in place of **"
+        } else {
+            "New paths like them are uploaded too"
+        };
         warn_of_kept(pattern, reading, &matched, others);
         is_usable.then_some(matched)
     }

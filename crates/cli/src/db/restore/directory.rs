@@ -117,6 +117,7 @@ pub(super) fn restore(
         println!("{} holds {} of {url}", root.join(to).display(), from.display());
     } else if let Some(report) = &report
         && !is_not_found
+        && (report.paths > 0 || databases.is_empty())
     {
         println!(
             "{} holds {}",

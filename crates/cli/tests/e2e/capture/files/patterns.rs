@@ -137,6 +137,11 @@ fn syntax_that_only_the_shell_knows_gets_a_warning() {
     place
         .run("protect --quiet URL data/ --exclude '*/' --exclude '*.{env,pem}' -- true")
         .fails(0, &["everything in", "braces"]);
+    place.run("protect --quiet URL data/ --exclude '*/.env' -- true").fails(0, &["`--exclude /.env`"]);
+    for advised in ["'*/.env' --exclude /.env", "'/*/.env'"] {
+        let start = place.run(&format!("protect --quiet URL data/ --exclude {advised} -- true"));
+        assert!(!start.fails(0, &[]).contains("subfolders"));
+    }
     for pattern in [".env,*.pem", ".env ", ".env\r"] {
         place.run(&format!("protect --quiet URL data/ --exclude '{pattern}' -- true")).fails(0, &["literally"]);
     }

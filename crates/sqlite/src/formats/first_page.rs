@@ -16,6 +16,7 @@ const PAGES: Range<usize> = 28..32;
 const PAGES_VALID_FOR: Range<usize> = 92..96;
 const FIRST_TRUNK: Range<usize> = 32..36;
 const LARGEST_ROOT: Range<usize> = 52..56;
+const WRITER_VERSION: Range<usize> = 96..100;
 const SCHEMA_COOKIE: Range<usize> = 40..44;
 
 fn field(page: &[u8], bytes: Range<usize>) -> u32 {
@@ -39,6 +40,11 @@ pub(crate) fn database_pages(page: &[u8], file_pages: u32) -> u32 {
 }
 
 /// The first page of the free list, or 0.
+/// The `SQLITE_VERSION_NUMBER` of the library that raised the change counter last.
+pub(crate) fn writer_version(page: &[u8]) -> u32 {
+    field(page, WRITER_VERSION)
+}
+
 pub(crate) fn first_trunk(page: &[u8]) -> u32 {
     field(page, FIRST_TRUNK)
 }

@@ -78,7 +78,9 @@ fn writer_without_a_busy_timeout_waits_for_a_comparison_and_does_not_fail() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn copy_that_does_not_truncate_is_stored_only_when_it_is_complete() {
     const FIRST_TWO_PAGES: usize = 8_192;
-    for (mode, is_newer) in [("DELETE", false), ("WAL", false), ("DELETE", true)] {
+    for (mode, is_newer, also_reads) in
+        [("DELETE", false, false), ("WAL", false, false), ("DELETE", true, false), ("DELETE", true, true)]
+    {
         let place = Place::new(Kind::Folder);
         let file = place.path(FILE);
         create(&place, FILE, 1);
@@ -95,7 +97,7 @@ fn copy_that_does_not_truncate_is_stored_only_when_it_is_complete() {
         let gated = place.gated("URL data/");
         confirm(&gated);
         // Half of the copy is a sound database that no transaction has committed.
-        let mut copy = fs::File::options().write(true).open(&file).unwrap();
+        let mut copy = fs::File::options().read(also_reads).write(true).open(&file).unwrap();
         copy.write_all(&backup[..FIRST_TWO_PAGES]).unwrap();
         let client = respond(&gated);
         assert_silent(&client);

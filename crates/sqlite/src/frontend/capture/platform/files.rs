@@ -101,8 +101,8 @@ impl Files for OsFiles {
         processes::unlocked_user(&path_of(&self.database, Part::Wal), &path_of(&self.database, Part::Index)).is_some()
     }
 
-    fn has_write_only_user(&self) -> bool {
-        processes::has_write_only_user(&self.database)
+    fn has_copier(&self, writer_version: u32) -> bool {
+        processes::has_copier(&self.database, writer_version)
     }
 
     fn dot_lock(&self) -> Option<Identity> {

@@ -101,8 +101,8 @@ pub(crate) trait Files: Send + Sync {
     fn sync_directory(&self) -> io::Result<()>;
     /// Whether a process is known to use the `-wal` without the wal-index. This is slow.
     fn has_unlocked_user(&self) -> bool;
-    /// Whether a process is known to have the database open for writing alone. This is slow.
-    fn has_write_only_user(&self) -> bool;
+    /// Whether a process is known to write the database as this version of SQLite would not. This is slow.
+    fn has_copier(&self, writer_version: u32) -> bool;
     /// The directory `FILE.lock`, which is the lock of the VFS `unix-dotfile` and of WebAssembly drivers.
     fn dot_lock(&self) -> Option<Identity>;
     /// No later write gives a file an earlier time than this.

@@ -10,6 +10,15 @@ use std::io::Read as _;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
+/// At least since this version, SQLite's `unixOpen` passes `O_NOFOLLOW` for every file.
+const VERSION_WITH_NOFOLLOW: u32 = 3_040_000;
+
+/// How a descriptor was opened, and how far it has come. Source: `proc_pid_fdinfo(5)`.
+struct Usage {
+    flags: i32,
+    position: u64,
+}
+
 /// A file that a process has open.
 struct Descriptor {
     /// Its entry in `/proc`.
@@ -25,11 +34,15 @@ impl Descriptor {
         self.path.file_name() == name && self.link.metadata().is_ok_and(is_same)
     }
 
-    /// The permissions of its entry are its access mode. Source: `proc_pid_fd(5)`.
-    fn is_write_only(&self) -> bool {
-        const OWNER_READS: u32 = 0o400;
-        const OWNER_WRITES: u32 = 0o200;
-        self.link.symlink_metadata().is_ok_and(|link| link.mode() & (OWNER_READS | OWNER_WRITES) == OWNER_WRITES)
+    fn usage(&self) -> Option<Usage> {
+        const OCTAL: u32 = 8;
+        let text =
+            fs::read_to_string(self.link.parent()?.with_file_name("fdinfo").join(self.link.file_name()?)).ok()?;
+        let field = |name| text.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
+        Some(Usage {
+            flags: i32::from_str_radix(field("flags:")?, OCTAL).ok()?,
+            position: field("pos:")?.parse().ok()?,
+        })
     }
 
     fn is_database(&self) -> bool {
@@ -79,9 +92,20 @@ pub(crate) fn is_open(path: &Path) -> bool {
     find_user(path, None).is_some()
 }
 
-pub(crate) fn has_write_only_user(path: &Path) -> bool {
+/// Whether a process is copying over the database, whose header names this version of SQLite.
+pub(crate) fn has_copier(path: &Path, writer_version: u32) -> bool {
     let Ok(file) = path.metadata() else { return false };
-    others().into_iter().flat_map(descriptors).any(|open| open.is(path.file_name(), &file) && open.is_write_only())
+    let open = others().into_iter().flat_map(descriptors).filter(|open| open.is(path.file_name(), &file));
+    is_copy(&Vec::from_iter(open.filter_map(|open| open.usage())), file.len(), writer_version)
+}
+
+/// A connection that is taken for a copy would hold the gate until it closes, so any doubt means that there is none.
+fn is_copy(usages: &[Usage], file_bytes: u64, writer_version: u32) -> bool {
+    let opened = |mode| usages.iter().filter(move |usage| usage.flags & libc::O_ACCMODE == mode);
+    // Drivers with a VFS of their own write at offsets, which leaves the position at zero.
+    let is_midway = |usage: &Usage| usage.flags & libc::O_NOFOLLOW == 0 && (1..file_bytes).contains(&usage.position);
+    let has_only_sequential_writers = opened(libc::O_RDWR).next().is_some() && opened(libc::O_RDWR).all(is_midway);
+    opened(libc::O_WRONLY).next().is_some() || (writer_version >= VERSION_WITH_NOFOLLOW && has_only_sequential_writers)
 }
 
 fn parent_of(process: u32) -> Option<u32> {
@@ -106,4 +130,20 @@ pub(crate) fn descendants() -> Vec<u32> {
 pub(crate) fn open_databases(processes: &[u32]) -> BTreeSet<PathBuf> {
     let processes = if processes.is_empty() { others() } else { processes.to_vec() };
     processes.into_iter().flat_map(descriptors).filter(Descriptor::is_database).map(|open| open.path).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_kind_of_connection_is_taken_for_a_copy() {
+        let at = |position| Usage { flags: libc::O_RDWR, position };
+        let seeking_connection = || Usage { flags: libc::O_RDWR | libc::O_NOFOLLOW, position: 5 };
+        assert!(is_copy(&[at(5)], 10, VERSION_WITH_NOFOLLOW));
+        assert!(!is_copy(&[at(5)], 10, VERSION_WITH_NOFOLLOW - 1));
+        for usages in [&[][..], &[at(0)], &[at(10)], &[seeking_connection()], &[at(5), seeking_connection()]] {
+            assert!(!is_copy(usages, 10, VERSION_WITH_NOFOLLOW));
+        }
+    }
 }

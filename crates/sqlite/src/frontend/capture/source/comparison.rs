@@ -10,7 +10,7 @@ use super::state::{Changes, State, StrayWriter};
 use super::unjournaled::LockProbe;
 use super::view::View;
 use super::{ReadError, Source};
-use crate::formats::first_page::{change_counter, is_in_wal_mode};
+use crate::formats::first_page::{change_counter, is_in_wal_mode, writer_version};
 use crate::local::engine::PageNumber;
 use std::collections::BTreeSet;
 use std::io;
@@ -203,7 +203,7 @@ impl Comparison<'_> {
         let was_locked = is_locked()?;
         // Before the poll, which then has every write of a copy that has ended unseen.
         let is_unexamined = self.source.reader().stray_writer == StrayWriter::Unexamined;
-        let is_copying = is_unexamined && self.source.files.has_write_only_user();
+        let is_copying = is_unexamined && self.source.files.has_copier(writer_version(&view.header));
 
         let mut reader = self.source.poll(Depth::Thorough)?;
         if is_unexamined && reader.stray_writer == StrayWriter::Unexamined {

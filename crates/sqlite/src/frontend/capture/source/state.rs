@@ -157,7 +157,7 @@ pub(crate) enum StrayWriter {
     None,
     /// The writer has the file open, and nothing else is known yet.
     Unexamined,
-    /// The writer has opened the file only for writing, which SQLite never does.
+    /// The writer has opened the file as SQLite never does.
     Copying,
     /// The writer has the file open, as SQLite would.
     Connected,

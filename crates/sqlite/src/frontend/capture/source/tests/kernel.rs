@@ -257,7 +257,7 @@ impl Files for Kernel {
         false
     }
 
-    fn has_write_only_user(&self) -> bool {
+    fn has_copier(&self, _: u32) -> bool {
         false
     }
 

@@ -40,7 +40,8 @@ def write_under_litestream(db, replica):
 
 @pytest.mark.parametrize("file_survives", [True, False])
 def test_move_and_go_back(tmp_path, monkeypatch, file_survives):
-    send_last_commits, move, start, go_back = blocks("databases/from-litestream.md", "bash")
+    send_last_commits, move, start = blocks("databases/recipes.md", "bash")
+    (go_back,) = blocks("reference/protect.md", "bash")
     replica = f"file://{tmp_path}/replica"
     monkeypatch.setenv("URL", "apps/app")
     monkeypatch.setenv("REPLICA", replica)

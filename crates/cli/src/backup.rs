@@ -45,9 +45,11 @@ pub fn run(mut arguments: BackupArguments, server: &str) -> Result<()> {
         && Path::new(from).exists()
     {
         let files = if Path::new(from).is_dir() { " --files" } else { "" };
-        let (from, to) = (quoted(from), if offsite::is_url(to) { quoted(to) } else { "URL".to_owned() });
+        let path = quoted(from);
+        let from = path.clone() + &crate::db::held_push::last_exclusions(from.as_ref());
+        let to = if offsite::is_url(to) { quoted(to) } else { "URL".to_owned() };
         return Err(usage_error(format!(
-            "this backs up a Highwater server. To store {from} once, run `highwater protect{files} {to} {from} -- true`, \
+            "this backs up a Highwater server. To store {path} once, run `highwater protect{files} {to} {from} -- true`, \
              and to keep it stored, put your program in place of `true`. A stopped server's directory needs --data"
         )));
     }

@@ -4,6 +4,7 @@ use crate::captures::Captures;
 use crate::config::Config;
 use crate::files::Running;
 use crate::member::{Database, Directory};
+use crate::tree::coverage::matches_nothing;
 use crate::tree::names;
 use crate::words::show_duration;
 use highwater_sqlite::capture::{Event, FileGuard as _, Retention, Started};
@@ -46,7 +47,14 @@ pub(crate) fn announce_capture(
         let readings = Vec::from_iter(readings.map(|(reading, _)| format!("/{reading}")));
         let except =
             if readings.is_empty() { String::new() } else { format!(" (--exclude covers {})", names(&readings)) };
-        subjects.push(format!("the databases{files} in {}{except}", root.display()));
+        let is_unused = |pattern: &&String| !pattern.starts_with('!') && matches_nothing(pattern, &config.path);
+        let unused = Vec::from_iter(excluded.plain.iter().filter(is_unused).cloned());
+        let unused = if unused.is_empty() {
+            String::new()
+        } else {
+            format!(" (nothing matches --exclude {} yet)", names(&unused))
+        };
+        subjects.push(format!("the databases{files} in {}{except}{unused}", root.display()));
     }
     let named = captures.list().into_iter().filter(|database| !database.name.is_in_directory());
     subjects.extend(named.map(|database| database.name.file.display().to_string()));

@@ -20,8 +20,7 @@ pub(super) fn root_of(path: &Path) -> Option<&Path> {
 
 /// The command that sends the files of a stopped directory. Without its patterns, it would upload what they leave out.
 pub(super) fn sending_start(root: &Path, url: &str) -> String {
-    let patterns = files::Status::patterns(root).into_iter().map(|pattern| format!(" --exclude={}", quoted(pattern)));
-    let flags = key_flag(url) + &String::from_iter(patterns);
+    let flags = key_flag(url) + &last_exclusions(root);
     format!("`highwater protect{} {} {} -- true`", flags, quoted(url), quoted(root.display()))
 }
 
@@ -85,4 +84,9 @@ pub(super) fn await_files(root: &Path, timeout: Option<Duration>) -> Result<()> 
     wait(root, timeout, |status| {
         Ok(if status.running { !flush.exists() && status.condition.is_none() } else { status.closed })
     })
+}
+
+/// The last run's `--exclude` flags, each after a space. Advice without them would upload what they leave out.
+pub(crate) fn last_exclusions(root: &Path) -> String {
+    files::Status::patterns(root).into_iter().map(|pattern| format!(" --exclude={}", quoted(pattern))).collect()
 }

@@ -18,7 +18,7 @@ mod exec;
 mod failure;
 pub(crate) mod files;
 mod follow;
-mod held_push;
+pub(crate) mod held_push;
 mod history;
 mod holder;
 mod list;

@@ -122,7 +122,7 @@ codes! {
         "Start it, or run `highwater db push FILE`.";
     DatabaseUnused "database_unused" Unprotected Failed
         "The program has not opened the database. The warning comes within 10 s of the first response, and then \
-         every minute."
+         every minute. With `--files` and no gate, it comes a minute after the start."
         "Give `protect` the program's path. On Linux, the warning names the SQLite files that the program has open.";
     WalElsewhere "wal_elsewhere" Unprotected Failed
         "A program has opened the database through a link, and keeps its `-wal` beside that name. Its commits are \

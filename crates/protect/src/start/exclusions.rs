@@ -1,6 +1,7 @@
 //! Decides what `--exclude` leaves out. A further reading of a pattern never ends the protection of a stored path.
 
 use super::outage::outlast;
+use super::pattern_warnings::{flag, warn_of_dropped, warn_of_lapsed, warn_of_mistakes, warn_of_plain_only};
 use crate::config::{Catalog, Config, Contact};
 use crate::error::Result;
 use crate::files::{PathKind, Remembered, Selector, Stored};
@@ -9,7 +10,7 @@ use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
 use crate::tree::exclude::{Exclusions, is_excluded, is_negated, with_folders};
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, glob, names, readings};
-use highwater_sqlite::capture::{Options, quoted};
+use highwater_sqlite::capture::Options;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,14 +28,8 @@ pub(super) fn decide(
     warn_of_plain_only("--leave-alone", &config.left_alone, &config.path);
     let mut exclusions = Exclusions::plain(patterns);
     let wanted = wanted_readings(patterns, &config.path);
-    for negation in patterns.iter().filter(|pattern| pattern.starts_with('!')) {
-        log!(
-            "warning: {} brings no path back from a plain pattern, or from a folder that is left out. It only keeps that \
-             name, in any folder, from the patterns with ** or with the directory's own path",
-            flag(negation)
-        );
-    }
     warn_of_lapsed(patterns, &wanted, &config.path);
+    warn_of_dropped(patterns, &config.path);
     if wanted.is_empty() {
         return Ok(exclusions);
     }
@@ -51,9 +46,7 @@ pub(super) fn decide(
 fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<String, &'a str> {
     let mut wanted = BTreeMap::new();
     for pattern in patterns {
-        warn_of_ambiguity(pattern, directory);
-        warn_of_shell_syntax(pattern, directory);
-        warn_of_leading_star(pattern, patterns);
+        warn_of_mistakes(pattern, patterns, directory);
         for reading in readings::of(pattern, directory) {
             if readings::is_root(&reading) {
                 log!(
@@ -68,69 +61,6 @@ fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<Str
         }
     }
     wanted
-}
-
-/// A pattern that begins with the directory's own path stops matching if that directory is renamed.
-fn warn_of_lapsed(patterns: &[String], wanted: &BTreeMap<String, &str>, directory: &Path) {
-    let Some(last) = Remembered::exclusions(directory).filter(|last| last.plain == patterns) else { return };
-    for reading in last.readings.keys().filter(|reading| !wanted.contains_key(*reading)) {
-        log!(
-            "warning: the same --exclude left out /{reading} in the last run, but no longer matches it in {}, so it is \
-             uploaded. Begin the pattern with the directory's new path",
-            directory.display()
-        );
-    }
-}
-
-/// For the shell, `*/` can be the directory itself. No reading takes it so, because `*/app.db` may mean only the tenants.
-fn warn_of_leading_star(pattern: &str, patterns: &[String]) {
-    let Some(rest) = pattern.trim_start_matches("./").strip_prefix("*/").filter(|rest| !readings::is_root(rest)) else {
-        return;
-    };
-    // The path need not exist, since the program may write its secret later.
-    if !is_excluded(patterns, Path::new(rest.trim_end_matches('/'))) {
-        log!(
-            "warning: {} matches only in subfolders. To leave out {rest} too, add `{}`. If you mean only those, write `{}`",
-            flag(pattern),
-            flag(&format!("/{rest}")),
-            flag(&format!("/*/{rest}"))
-        );
-    }
-}
-
-/// The shell expands braces, and splits words. No reading does.
-fn warn_of_shell_syntax(pattern: &str, directory: &Path) {
-    if readings::is_any_name(pattern.trim_start_matches("./").trim_matches('/')) {
-        log!("warning: {} leaves out everything in {}, also its databases", flag(pattern), directory.display());
-    }
-    if pattern.split_once('{').and_then(|(_, rest)| rest.split_once('}')).is_some_and(|(list, _)| list.contains(',')) {
-        log!("warning: {} matches its braces literally. Give one --exclude for each alternative", flag(pattern));
-    } else if (pattern.contains(',') || pattern.trim() != pattern) && !directory.join(pattern).exists() {
-        log!("warning: {} matches its commas and spaces literally. Give one --exclude for each pattern", flag(pattern));
-    }
-}
-
-/// `data/x` and `/data/x` can each mean the directory `data` itself, or a folder of that name inside it.
-fn warn_of_ambiguity(pattern: &str, directory: &Path) {
-    let relative = pattern.trim_start_matches("./").trim_start_matches('/');
-    let Some((first, _)) = relative.split_once('/').filter(|(first, _)| *first != "..") else { return };
-    let own = |pattern| {
-        readings::of(pattern, directory)
-            .into_iter()
-            .find(|it| !it.starts_with(&format!("{first}/")) && !readings::is_root(it))
-    };
-    match (directory.join(first).is_dir(), own(pattern), own(relative)) {
-        (true, Some(reading), _) => {
-            log!("warning: {} matches both {relative} and {reading} in {}", flag(pattern), directory.display());
-        }
-        (false, None, Some(reading)) => log!(
-            "warning: {} is read from inside {}, which has no folder {first}. To leave out {reading}, use `{}`",
-            flag(pattern),
-            directory.display(),
-            flag(relative)
-        ),
-        _ => {}
-    }
 }
 
 /// What is known of the stored paths.
@@ -224,10 +154,6 @@ fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTr
     Ok(databases.map(|name| (name.into(), PathKind::Database)).chain(others).collect())
 }
 
-fn flag(pattern: &str) -> String {
-    format!("--exclude {}", quoted(pattern))
-}
-
 fn warn_of_unknown(pattern: &str, reading: &str) {
     let advice = readings::as_plain(reading).map_or("name each path".to_owned(), |it| format!("add {}", flag(&it)));
     log!(
@@ -250,20 +176,4 @@ fn warn_of_kept(pattern: &str, reading: &str, kept: &BTreeSet<String>, others: &
         flag(pattern),
         names(&Vec::from_iter(kept.iter().cloned()))
     );
-}
-
-/// These flags weaken the protection of stored paths, so they get no further readings.
-fn warn_of_plain_only(flag: &str, patterns: &[String], directory: &Path) {
-    for pattern in patterns {
-        let all = readings::of(pattern, directory);
-        if !all.is_empty() {
-            let plain = all.iter().filter(|it| !readings::is_root(it)).find_map(|it| readings::as_plain(it));
-            let advice = plain.map(|plain| format!(". You may mean {flag} {}", quoted(plain))).unwrap_or_default();
-            log!(
-                "warning: {flag} {} is read from inside {}, with ** as *{advice}",
-                quoted(pattern),
-                directory.display()
-            );
-        }
-    }
 }

@@ -8,6 +8,7 @@ mod empty;
 mod exclusions;
 mod moved;
 mod outage;
+mod pattern_warnings;
 mod summary;
 mod unfinished;
 mod vacated;

@@ -1,6 +1,7 @@
 //! Follows a protected directory: finds the databases that appear in it, and reports whatever is not replicated.
 
 pub(crate) mod classify;
+pub(crate) mod coverage;
 pub(crate) mod exclude;
 pub(crate) mod files;
 pub(crate) mod glob;

@@ -142,7 +142,7 @@ fn syntax_that_only_the_shell_knows_gets_a_warning() {
         let start = place.run(&format!("protect --quiet URL data/ --exclude {advised} -- true"));
         assert!(!start.fails(0, &[]).contains("subfolders"));
     }
-    for pattern in [".env,*.pem", ".env ", ".env\r"] {
+    for pattern in [".env,*.pem", ".env ", ".env *.pem", "$PWD/.env", ".env\r"] {
         place.run(&format!("protect --quiet URL data/ --exclude '{pattern}' -- true")).fails(0, &["literally"]);
     }
 }
@@ -191,5 +191,26 @@ fn neither_a_negation_nor_printed_advice_uploads_a_secret() {
     write(&place, "data/.env.example", "tea");
     place.run("protect --files URL data/ --exclude '**/.env*' --exclude '!.env.example' -- true").ok();
     place.follow(place.run("db push data").fails(0, &[]), "protect").ok();
+    place.follow(place.run("backup data/ URL").fails(2, &[]), "protect").ok();
     assert_eq!(listed(&place, "URL"), ".env.example");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_pattern_that_misses_its_secret_or_was_dropped_is_named() {
+    let place = Place::new(Kind::Folder);
+    for name in ["releases/1/.env", "é.key", "data/photo", ".env"] {
+        write(&place, &format!("data/{name}"), "secret");
+    }
+    std::os::unix::fs::symlink("releases/1", place.path("data/current")).unwrap();
+    for (pattern, said) in [
+        ("data/current/.env", "`--exclude /releases/1/.env`"),
+        ("?.key", "misses é.key"),
+        ("/data/.env", "`--exclude data/.env`"),
+        (".emv", "nothing matches --exclude .emv yet"),
+        (".env", "the last run had --exclude .emv"),
+    ] {
+        place.run(&format!("protect --files URL data/ --exclude '{pattern}' -- true")).fails(0, &[said]);
+    }
+    assert!(!place.run("protect URL data/ --exclude .env -- true").fails(0, &[]).contains("--exclude"));
 }

@@ -1,0 +1,155 @@
+//! Warns of patterns that do not do what they seem to.
+
+use crate::files::Remembered;
+use crate::tree::exclude::is_excluded;
+use crate::tree::{coverage, glob, readings};
+use highwater_sqlite::capture::quoted;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+/// These are more likely left from a list, a variable or a regular expression than part of a name.
+const LITERAL_SIGNS: &str = ",;|$^'\"";
+
+pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &Path) {
+    warn_of_ambiguity(pattern, directory);
+    warn_of_shell_syntax(pattern, directory);
+    warn_of_link(pattern, patterns, directory);
+    if readings::of(pattern, directory).is_empty() {
+        warn_of_leading_star(pattern, patterns);
+    }
+    if let Some(path) = coverage::missed_by_bytes(pattern, patterns, directory) {
+        let advice = flag(&format!("/{}", glob::escape(&path.to_string_lossy())));
+        log!(
+            "warning: in {}, ? and […] match one byte, so it misses {}. Use *, or add `{advice}`",
+            flag(pattern),
+            path.display()
+        );
+    }
+    if pattern.starts_with('!') {
+        log!(
+            "warning: {} brings no path back from a plain pattern, or from a folder that is left out. Instead, that name is \
+             uploaded from any folder in which only ** or the directory's own path would leave it out",
+            flag(pattern)
+        );
+    }
+}
+
+/// A command that was typed again, or copied from a message, easily lacks a flag.
+pub(super) fn warn_of_dropped(patterns: &[String], directory: &Path) {
+    let last = Remembered::exclusions(directory).unwrap_or_default().plain;
+    for dropped in last.iter().filter(|pattern| !patterns.contains(pattern)) {
+        log!(
+            "warning: the last run had {}, and this one does not. What only that left out is now uploaded",
+            flag(dropped)
+        );
+    }
+}
+
+/// The shell follows a link, but a file is stored under its real path. No reading follows it, because deploys change it.
+fn warn_of_link(pattern: &str, patterns: &[String], directory: &Path) {
+    let Ok(root) = directory.canonicalize() else { return };
+    let plain = pattern.trim_start_matches("./").trim_matches('/').to_owned();
+    for typed in readings::of(pattern, directory).into_iter().chain([plain]) {
+        let path = root.join(typed.trim_start_matches("**/").trim_end_matches('/'));
+        let real = || {
+            let link = path.ancestors().find(|path| path.is_symlink())?;
+            let target = link.canonicalize().ok()?.join(path.strip_prefix(link).ok()?);
+            Some(target.strip_prefix(&root).ok()?.to_owned())
+        };
+        if let Some(real) = real().filter(|real| !real.as_os_str().is_empty() && !is_excluded(patterns, real)) {
+            let advice = flag(&format!("/{}", real.display()));
+            return log!(
+                "warning: {} does not follow a symbolic link. To leave out its target too, add `{advice}`",
+                flag(pattern)
+            );
+        }
+    }
+}
+
+/// A pattern that begins with the directory's own path stops matching if that directory is renamed.
+pub(super) fn warn_of_lapsed(patterns: &[String], wanted: &BTreeMap<String, &str>, directory: &Path) {
+    let Some(last) = Remembered::exclusions(directory).filter(|last| last.plain == patterns) else { return };
+    for reading in last.readings.keys().filter(|reading| !wanted.contains_key(*reading)) {
+        log!(
+            "warning: the same --exclude left out /{reading} in the last run, but no longer matches it in {}, so it is \
+             uploaded. Begin the pattern with the directory's new path",
+            directory.display()
+        );
+    }
+}
+
+/// For the shell, `*/` can be the directory itself. No reading takes it so, because `*/app.db` may mean only the tenants.
+fn warn_of_leading_star(pattern: &str, patterns: &[String]) {
+    let Some(rest) = pattern.trim_start_matches("./").strip_prefix("*/").filter(|rest| !readings::is_root(rest)) else {
+        return;
+    };
+    // The path need not exist, since the program may write its secret later.
+    if !is_excluded(patterns, Path::new(rest.trim_end_matches('/'))) {
+        log!(
+            "warning: {} matches only in subfolders. To leave out {rest} too, add `{}`. If you mean only those, write `{}`",
+            flag(pattern),
+            flag(&format!("/{rest}")),
+            flag(&format!("/*/{rest}"))
+        );
+    }
+}
+
+/// The shell expands braces, and splits words. No reading does.
+fn warn_of_shell_syntax(pattern: &str, directory: &Path) {
+    if readings::is_any_name(pattern.trim_start_matches("./").trim_matches('/')) {
+        log!("warning: {} leaves out everything in {}, also its databases", flag(pattern), directory.display());
+    }
+    if pattern.split_once('{').and_then(|(_, rest)| rest.split_once('}')).is_some_and(|(list, _)| list.contains(',')) {
+        log!("warning: {} matches its braces literally. Give one --exclude for each alternative", flag(pattern));
+    } else if pattern.contains(|it: char| it.is_whitespace() || LITERAL_SIGNS.contains(it))
+        && coverage::matches_nothing(pattern, directory)
+    {
+        log!(
+            "warning: {} matches nothing yet, and its spaces, commas, quotes and other signs literally. Give one --exclude for each pattern",
+            flag(pattern)
+        );
+    }
+}
+
+/// `data/x` and `/data/x` can each mean the directory `data` itself, or a folder of that name inside it.
+fn warn_of_ambiguity(pattern: &str, directory: &Path) {
+    let relative = pattern.trim_start_matches("./").trim_start_matches('/');
+    let Some((first, _)) = relative.split_once('/').filter(|(first, _)| *first != "..") else { return };
+    let own = |pattern| {
+        readings::of(pattern, directory)
+            .into_iter()
+            .find(|it| !it.starts_with(&format!("{first}/")) && !readings::is_root(it))
+    };
+    match (directory.join(first).is_dir(), own(pattern), own(relative)) {
+        (true, Some(reading), _) => {
+            log!("warning: {} matches both {relative} and {reading} in {}", flag(pattern), directory.display());
+        }
+        (has_folder, None, Some(reading)) if !has_folder || directory.join(&reading).exists() => log!(
+            "warning: {} is read from inside {}, where it means a folder {first}. To leave out {reading}, use `{}`",
+            flag(pattern),
+            directory.display(),
+            flag(relative)
+        ),
+        _ => {}
+    }
+}
+
+/// These flags weaken the protection of stored paths, so they get no further readings.
+pub(super) fn warn_of_plain_only(flag: &str, patterns: &[String], directory: &Path) {
+    for pattern in patterns {
+        let all = readings::of(pattern, directory);
+        if !all.is_empty() {
+            let plain = all.iter().filter(|it| !readings::is_root(it)).find_map(|it| readings::as_plain(it));
+            let advice = plain.map(|plain| format!(". You may mean {flag} {}", quoted(plain))).unwrap_or_default();
+            log!(
+                "warning: {flag} {} is read from inside {}, with ** as *{advice}",
+                quoted(pattern),
+                directory.display()
+            );
+        }
+    }
+}
+
+pub(super) fn flag(pattern: &str) -> String {
+    format!("--exclude {}", quoted(pattern))
+}

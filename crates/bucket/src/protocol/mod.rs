@@ -7,6 +7,7 @@ mod audit;
 mod kept;
 mod lifecycle;
 mod read;
+mod root_repair;
 mod snapshot;
 mod unlisted;
 mod upkeep;
@@ -63,6 +64,8 @@ pub(crate) struct Memory {
     repeated_read: Option<(Range<u64>, Vec<u8>)>,
     /// The end of this process's last confirmed batch.
     pub written: Option<End>,
+    /// The end of the last slot that it has created, confirmed or not.
+    created_end: Option<u64>,
     /// The end of its last claim.
     claimed: Option<End>,
     /// The end of the latest range of the stream that was found missing or corrupt.
@@ -248,7 +251,12 @@ impl Log<'_> {
     }
 
     async fn load(&self, incarnation: Option<Incarnation>) -> Result<Stored> {
-        match self.find_root().await? {
+        let mut found = self.find_root().await;
+        if matches!(found, Err(Error::RootMissing | Error::RootCorrupt)) && self.may_repair_root() {
+            self.repair_root().await?;
+            found = self.find_root().await;
+        }
+        match found? {
             None => Err(Error::NotFound),
             Some(stored) if stored.root.state == State::Deleted => Err(Error::NotFound),
             Some(stored) if incarnation.is_some_and(|wanted| wanted != stored.root.incarnation) => Err(Error::Replaced),

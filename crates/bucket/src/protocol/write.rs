@@ -35,6 +35,14 @@ enum Slot {
 
 impl Log<'_> {
     async fn create_slot(&self, root: &Root, start: u64, body: &[u8], turn: Turn<'_>) -> Result<Slot> {
+        let slot = self.put_slot(root, start, body, turn).await?;
+        if matches!(slot, Slot::Created | Slot::Same) {
+            self.recall(root, |memory| memory.created_end = memory.created_end.max(Some(start + body.len() as u64)));
+        }
+        Ok(slot)
+    }
+
+    async fn put_slot(&self, root: &Root, start: u64, body: &[u8], turn: Turn<'_>) -> Result<Slot> {
         assert!(!body.is_empty(), "an empty slot would take the next one's name");
         let name = root.slot(start);
         // Invariant 1: only one writer gets each offset, so there is one history.

@@ -278,3 +278,27 @@ fn writers_without_an_epoch_get_past_an_outdated_end() {
         }
     }
 }
+
+#[test]
+fn only_the_last_writer_puts_a_lost_or_corrupt_root_back() {
+    let end = RECORDS.concat().len() as u64;
+    for damaged in [None, Some(Vec::new()), Some(vec![7; 100])] {
+        let (provider, owner) = filled(Some(1));
+        let harm = || {
+            provider.store.contents().remove("app/root");
+            provider.store.contents().extend(damaged.clone().map(|bytes| ("app/root".to_owned(), bytes)));
+        };
+        let head = |memory| finish(provider.run(memory, async |log| log.head().await));
+        let reader = Mutex::default();
+        head(&reader).unwrap();
+        harm();
+        assert!(head(&reader).is_err());
+        head(&owner).unwrap();
+        harm();
+        finish(provider.run(&owner, async |log| log.append(1, end, b"more").await)).unwrap();
+        assert_eq!(finish(provider.run(&reader, read_all)).unwrap(), [&RECORDS.concat()[..], b"more"].concat());
+        run(&provider, async |log| log.claim(2, b"next").await).unwrap();
+        harm();
+        assert!(matches!(head(&owner), Err(Error::RootMissing | Error::RootCorrupt)));
+    }
+}

@@ -18,6 +18,8 @@ const SEEDS: u64 = 300;
 /// A planted bug must show within this many.
 const SEARCHED_SEEDS: u64 = 3_000;
 const STEPS_MAX: u64 = 200_000;
+/// The root is lost after this many steps, however little was written.
+const WAIT_STEPS_MAX: usize = 2_000;
 const WRITERS: usize = 3;
 const LIMITS: PackLimits = PackLimits { slots: 3, bytes: 1 << 10, packs: 2, extended_bytes: 24, keep: KEEP };
 const KEEP: KeepLimits = KeepLimits { slot_bytes: 12, run_bytes: 30 };
@@ -246,6 +248,12 @@ impl World {
         }
     }
 
+    fn run_faults(&self) {
+        self.run_tasks();
+        while self.provider.store.apply_late_write() {}
+        self.provider.store.set_fault_percent(0);
+    }
+
     /// Polls the tasks in a random order. Now and then, one is paused for long.
     fn run_tasks(&self) {
         let mut tasks: Vec<(u64, LocalBoxFuture<'static, ()>)> = Vec::new();
@@ -273,6 +281,14 @@ impl World {
 
 /// Returns the violations, and the number of requests.
 fn simulate(seed: u64, conditions: Conditions) -> (BTreeSet<Violation>, u64) {
+    let world = begin(seed, conditions);
+    world.run_faults();
+    let checked = finish(world.clone().check());
+    world.require(checked.is_ok(), Violation::Unreadable);
+    (world.violations.take(), world.provider.store.take_requests())
+}
+
+fn begin(seed: u64, conditions: Conditions) -> Rc<World> {
     let provider = Provider::new(seed, conditions);
     let (has_retention, has_twins) = (provider.below(3) == 0, provider.below(3) == 0);
     let large_percent = [0, 30, 70][provider.below(3) as usize];
@@ -303,12 +319,33 @@ fn simulate(seed: u64, conditions: Conditions) -> (BTreeSet<Violation>, u64) {
         });
     }
     world.spawn(world.clone().follow());
-    world.run_tasks();
-    while world.provider.store.apply_late_write() {}
-    world.provider.store.set_fault_percent(0);
-    let checked = finish(world.clone().check());
-    world.require(checked.is_ok(), Violation::Unreadable);
-    (world.violations.take(), world.provider.store.take_requests())
+    world
+}
+
+#[test]
+fn a_root_that_is_put_back_loses_no_confirmed_write() {
+    // A claim whose epoch is lost with the root fails. Its slot can still stop the writer, and the next claim can repeat
+    // that epoch, which a restore accepts.
+    let of_failed_claim = BTreeSet::from([Violation::RootWentBack, Violation::FencedItself, Violation::EpochFell]);
+    let mut repaired = 0;
+    for seed in 0..SEEDS {
+        let world = begin(seed, Conditions::Enforced);
+        let (fault, after_bytes) = (world.clone(), world.provider.below(60));
+        world.spawn(async move {
+            for _ in (0..WAIT_STEPS_MAX).take_while(|_| fault.confirmed_end.get() <= after_bytes) {
+                pause().await;
+            }
+            fault.provider.store.contents().remove("app/root");
+            Ok(())
+        });
+        world.run_faults();
+        match finish(world.clone().check()) {
+            Ok(()) => repaired += 1,
+            Err(error) => assert_eq!(error, Error::RootMissing, "seed {seed}"),
+        }
+        assert_eq!(&world.violations.take() - &of_failed_claim, BTreeSet::new(), "seed {seed}");
+    }
+    assert!(repaired > SEEDS / 2, "{repaired}");
 }
 
 #[test]

@@ -240,3 +240,19 @@ fn idle_files_are_not_protected_once_their_stream_is_gone() {
     place.run("protect URL data/ --adopt -- true").ok();
     assert_eq!(lacking(&place, "URL"), [""; 0]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_running_writer_puts_its_roots_back() {
+    let (place, gated) = running(Kind::Folder);
+    for harm in HARMS {
+        for stream in ["a.db", ""] {
+            harm.apply(&place.path("replica/app").join(stream).join("root"));
+        }
+        write(&place, "data/second", format!("{harm:?}"));
+        stock_write(&place.path("data/a.db"), &format!("CREATE TABLE {harm:?} (x)"));
+        confirm(&gated);
+        assert_eq!(lacking(&place, "URL"), [""; 0]);
+    }
+    await_protection(&place);
+}

@@ -480,7 +480,9 @@ fn pds_relay(data: &[u8]) {
         let record = Record { at: state.newest, entries: vec![Entry::Fact(Fact::ServerValue(value))] };
         state.apply(&record).expect("any value can be stored");
     };
-    for prefix in ["relay", "once.relay", "once.relay-cursor", "once.relay-future", "once.relay-stall"] {
+    for prefix in
+        ["relay", "once.relay", "once.relay-cursor", "once.relay-future", "once.relay-resume", "once.relay-stall"]
+    {
         let mut state = highwater_pds::State::default();
         let value = ServerValue { name: format!("{prefix}.{URL}"), bytes: Bytes::copy_from_slice(data), expires: None };
         store(&mut state, value);

@@ -11,6 +11,7 @@ pub mod introduction;
 #[cfg(test)]
 mod simulation;
 mod stored;
+pub mod subscriptions;
 #[cfg(test)]
 mod tests;
 
@@ -189,6 +190,13 @@ impl Monitor {
         if result == Crawl::Accepted {
             self.restored = false;
             self.cover(local.seq);
+        }
+    }
+
+    /// Takes a probe after the event `before` that a subscriber prompted. It must cause no check or crawl request.
+    pub fn ignore_probe(&mut self, before: u64) {
+        if self.covered == before {
+            self.covered += 1;
         }
     }
 

@@ -62,10 +62,13 @@ pub trait Announcer: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Whether a relay counts fewer accounts than are active here.
+    /// Whether a relay has dropped the events of an active account.
     fn lacks_accounts(&self) -> bool {
         false
     }
+
+    /// Every active account has been sent again, with its identity.
+    fn accounts_resent(&self) {}
 
     /// Asks the relay with this URL about an account, and waits for the response. `None` if it is not configured.
     fn look_up(&self, _relay: &str, _did: &str) -> Option<Lookup> {

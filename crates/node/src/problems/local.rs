@@ -387,14 +387,15 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
         let message = format!("the PDS was restored, and relays have not been told about {count} accounts");
         list.add(&kind::PDS_UNANNOUNCED, "pds", message);
     }
-    for (kind, messages) in
-        [(&kind::PDS_RELAY, &pds.relay_problems), (&kind::PDS_RELAY_UNCONFIRMED, &pds.relay_notices)]
-    {
-        for message in messages {
-            // The list keeps one problem per kind and scope, so each relay needs its own scope.
-            let url = message.split(' ').find(|word| word.contains("://")).unwrap_or(message.as_str());
-            list.add(kind, format!("relay {url}"), message);
-        }
+    // The list keeps one problem per kind and scope, so each relay needs its own scope.
+    let scope =
+        |message: &str| format!("relay {}", message.split(' ').find(|word| word.contains("://")).unwrap_or(message));
+    for message in &pds.relay_problems {
+        list.add(&kind::PDS_RELAY, scope(message), message);
+    }
+    for message in &pds.relay_notices {
+        let command = message.split('`').nth(1).unwrap_or(kind::PDS_RELAY_UNCONFIRMED.command);
+        list.add_with_command(&kind::PDS_RELAY_UNCONFIRMED, scope(message), message, command);
     }
     if pds.relay_accounts > pds.account_limit {
         let message = format!(

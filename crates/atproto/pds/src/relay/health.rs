@@ -11,6 +11,7 @@
 
 mod fault;
 mod gaps;
+mod notice;
 mod storage;
 
 pub use fault::Fault;
@@ -48,19 +49,16 @@ impl<'a> Check<'a> {
     }
 }
 
-/// What the firehose can have delivered.
-#[derive(Debug, Clone, Copy, Default)]
-struct Firehose {
-    /// The highest number at startup, if the relay had confirmed an event by then.
-    started_at: Option<u64>,
-    /// No subscriber has been sent an event up to this one since startup.
-    unsent_through: u64,
-    expired_through: u64,
-    /// A restore announces the accounts above this number, which replaces the earlier events.
-    floor: u64,
-    /// The last future cursor that prompted a check.
-    future_cursor: u64,
-    check_from: u64,
+/// Who has caused the checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Cause {
+    /// There has been no cause since startup.
+    None,
+    /// It may be a stranger, so the checks begin no fault.
+    Subscriber,
+    /// An event, a schedule or the operator.
+    #[default]
+    Server,
 }
 
 /// What has happened since startup, which decides what may be sent.
@@ -135,6 +133,8 @@ enum Verdict {
     Current,
     /// It still has time to confirm them.
     Behind,
+    /// The same, but its cursor has not moved since the previous check. This wait outlasts a restart.
+    Still,
     /// It reports no cursor, and still has time to give another sign of reading.
     Asking {
         since: u64,
@@ -162,12 +162,10 @@ pub struct Health {
     /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
-    /// A subscriber's cursor that got `FutureCursor`, until the relay reports its own.
-    rejected_cursor: Option<u64>,
-    firehose: Firehose,
+    /// The highest number at a startup since which the relay has not resumed. Its cursor cannot be above that.
+    resume_max: Option<u64>,
     phase: Phase,
-    /// Only a subscriber has prompted the checks. It may be a stranger, so they begin no fault.
-    is_prompted: bool,
+    cause: Cause,
     cursor: Cursor,
     wait: Option<Wait>,
     /// The newest event that has been checked, or that was there at startup.
@@ -190,45 +188,7 @@ impl Health {
 
     /// A cursor that a prompted check found ahead is withheld but kept, because the next writes may pass it.
     fn ahead(&self) -> Option<u64> {
-        self.ahead_at.filter(|_| !self.is_prompted)
-    }
-
-    /// Why it is unknown whether a relay without a fault has the latest events, and how to find out. The text follows
-    /// the relay's name.
-    #[must_use]
-    pub fn notice(&self) -> Option<&'static str> {
-        match self.verdict {
-            _ if self.fault().is_some() => None,
-            _ if self.ahead_at.is_some() => Some(
-                "reports a cursor that is ahead of this PDS, as after a restore that was not marked, so it will skip \
-                 new posts. Run `highwater pds announce --force`, and then `highwater status` for the remedy",
-            ),
-            _ if self.rejected_cursor.is_some() => Some(
-                "may be the subscriber whose cursor was ahead of this PDS, as after a restore that was not marked. \
-                 To find out, run `highwater pds announce --force`",
-            ),
-            Verdict::Unknown(Doubt::Inherited) => Some(
-                "has not reported what it has read since this PDS was upgraded or taken over. To find out whether it \
-                 reads, run `highwater pds announce --force`",
-            ),
-            Verdict::Unknown(Doubt::Unconfirmed) => Some(
-                "has not confirmed the events from before this PDS started. To find out whether it reads, run \
-                 `highwater pds announce --force`",
-            ),
-            Verdict::Unknown(Doubt::Unverifiable) => Some(
-                "has not confirmed the latest events. To find out whether it reads, run \
-                 `highwater pds announce --force`",
-            ),
-            Verdict::Unknown(Doubt::Unreported) | Verdict::Asking { .. } => {
-                Some("does not report what it has read. `highwater pds check-relay` compares the accounts with it")
-            }
-            _ if self.introduction.lacks_accounts() => Some(
-                "counts fewer accounts than are active here. It drops an account's posts if DID resolution fails or \
-                 names another PDS. Find the accounts with `highwater pds check-relay`, repair their resolution, and \
-                 run `highwater pds announce --resync`",
-            ),
-            _ => None,
-        }
+        self.ahead_at.filter(|_| !self.is_prompted())
     }
 
     /// Whether the relay is new, has read nothing, and has not been sent a crawl request since startup.
@@ -239,13 +199,27 @@ impl Health {
 
     /// This server has its own reason for the checks from now on, so they can find a fault.
     pub fn allow_faults(&mut self) {
-        if self.is_prompted || self.verdict == Verdict::Unknown(Doubt::Unconfirmed) {
+        if self.is_prompted() || self.verdict == Verdict::Unknown(Doubt::Unconfirmed) {
             self.wait = None;
         }
         if self.verdict == Verdict::Unknown(Doubt::Unconfirmed) {
             self.verdict = Verdict::Behind;
         }
-        self.is_prompted = false;
+        self.cause = Cause::Server;
+    }
+
+    /// Whether only a subscriber has caused the checks.
+    #[must_use]
+    pub fn is_prompted(&self) -> bool {
+        self.cause == Cause::Subscriber
+    }
+
+    /// A subscriber causes the next checks, unless this server is waiting for the relay anyway.
+    pub fn prompt(&mut self) {
+        let is_settled = self.verdict == Verdict::Current && self.check_at.is_none();
+        if self.ahead_at.is_none() && (self.cause == Cause::None || is_settled) {
+            self.cause = Cause::Subscriber;
+        }
     }
 
     fn activate(&mut self) {
@@ -275,18 +249,23 @@ impl Health {
         if self.introduction.lacks_cursor() && self.cursor.seq() > Some(0) {
             self.check_at = Some(local.now);
         }
-        if self.phase != Phase::Unchecked || self.ahead_at.is_some() {
+        if self.phase != Phase::Unchecked || self.ahead().is_some() {
             return;
         }
         // A startup dials no relay. A subscriber may be the relay, which may have caught up.
         if local.subscribed {
-            self.is_prompted = true;
+            self.prompt();
             self.check_at = self.check_at.or(Some(local.now + SETTLE_MS));
-        } else if self.verdict == Verdict::Behind {
-            let wait = self.start_waiting(local.now);
-            if local.now >= wait.still_since + STALL_MS {
-                self.verdict = Verdict::Unknown(Doubt::Unconfirmed);
-            }
+        }
+        let is_waiting = self.verdict == Verdict::Still || self.verdict == Verdict::Behind && !local.subscribed;
+        if !is_waiting || local.now < self.start_waiting(local.now).still_since + STALL_MS {
+            return;
+        }
+        if self.verdict == Verdict::Still {
+            self.verdict = Verdict::Unanswered;
+            self.cause = Cause::None;
+        } else {
+            self.verdict = Verdict::Unknown(Doubt::Unconfirmed);
         }
     }
 
@@ -319,9 +298,6 @@ impl Health {
     /// `newest` is the last event's number, which is below `local.seq` if a restore has skipped numbers since.
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
         let (status, cursor) = check.status_and_cursor();
-        if cursor.is_some_and(|cursor| cursor <= local.seq && self.has_passed_expired_events(cursor)) {
-            self.introduction.missed_events();
-        }
         self.introduction.checked(local, check);
         // With nothing to read, every number issued so far counts as checked.
         let latest = if newest == 0 { local.seq } else { newest };
@@ -334,11 +310,11 @@ impl Health {
             self.phase = Phase::Quiet;
         }
         self.needed = self.needed.min(newest);
-        self.find_rollback(local, check);
+        self.find_ahead(local, check);
         if let Check::Reported(report) = check {
             self.introduction.compare_count(report, self.needed);
         }
-        if self.is_prompted && (self.ahead_at.is_some() || status == Some("banned")) {
+        if self.is_prompted() && (self.ahead_at.is_some() || status == Some("banned")) {
             self.last_check = Response::Offline;
             self.wait = None;
             return self.enter(Verdict::Unknown(Doubt::Unconfirmed), local.now);
@@ -370,8 +346,10 @@ impl Health {
     fn enter(&mut self, verdict: Verdict, now: u64) {
         let has_fault = self.fault().is_some();
         self.verdict = match verdict {
-            _ if !self.is_prompted => verdict,
-            Verdict::Behind | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unconfirmed) if has_fault => {
+            _ if !self.is_prompted() => verdict,
+            Verdict::Behind | Verdict::Still | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unconfirmed)
+                if has_fault =>
+            {
                 self.verdict
             }
             _ if verdict.is_unread() && !has_fault => Verdict::Unknown(Doubt::Unconfirmed),
@@ -381,7 +359,7 @@ impl Health {
             self.wait = None;
         }
         self.check_at = Some(match verdict {
-            Verdict::Behind if self.ahead_at.is_none() => now + SETTLE_MS,
+            Verdict::Behind | Verdict::Still if self.ahead_at.is_none() => now + SETTLE_MS,
             Verdict::Asking { since } if now < since + INQUIRY_MS => since + INQUIRY_MS,
             Verdict::Asking { since } => since + STALL_MS,
             _ => now + BUSY_MS,
@@ -411,7 +389,7 @@ impl Health {
         }
         self.wait = Some(wait);
         if !is_late && now < wait.still_since + STALL_MS {
-            Verdict::Behind
+            if previous == Some(cursor) { Verdict::Still } else { Verdict::Behind }
         } else if has_moved && previous.is_some() || self.verdict == Verdict::Lagging {
             Verdict::Lagging
         } else {
@@ -423,7 +401,7 @@ impl Health {
     fn judge_silence(&mut self, now: u64, has_news: bool) -> Verdict {
         let since = match self.verdict {
             Verdict::Asking { since } => since,
-            Verdict::Behind | Verdict::Banned => self.start_waiting(now).still_since,
+            Verdict::Behind | Verdict::Still | Verdict::Banned => self.start_waiting(now).still_since,
             Verdict::Current | Verdict::Unknown(Doubt::Unreported) if has_news => now,
             unchanged => return unchanged,
         };
@@ -451,7 +429,7 @@ impl Health {
 
     /// The subscriber that prompted a check may be a stranger, so it is no evidence against a fault.
     fn may_be_subscribed(&self, local: Local) -> bool {
-        local.subscribed && !(self.is_prompted && self.fault().is_some())
+        local.subscribed && !(self.is_prompted() && self.fault().is_some())
     }
 
     /// The cursor, if it has stood behind for so long that a rest must be told from a stall.
@@ -545,6 +523,7 @@ impl Health {
     pub fn take_probe(&mut self, now: u64) -> bool {
         let needs_first_cursor = self.introduction.take_probe() && self.newest > 0;
         if self.phase == Phase::Active
+            && self.last_check != Response::NoCursor
             && let Some(cursor) = self.doubtful_cursor(now)
         {
             self.cursor = Cursor::Exact(cursor);
@@ -559,7 +538,9 @@ impl Health {
         if before == self.newest {
             self.needed = before;
             self.newest = before + 1;
-            self.activate();
+            if !self.is_prompted() {
+                self.activate();
+            }
         }
         self.check_at = Some(now + SETTLE_MS);
     }

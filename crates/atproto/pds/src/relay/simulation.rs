@@ -1,9 +1,11 @@
 //! Runs the relay decisions against a model of indigo, with seeded writes, outages, strangers and restarts.
 
 mod gaps;
+mod restarts;
 
 use super::delivery::Finding;
 use super::health::{Check, Fault, Health};
+use super::subscriptions::{self, Cursors, FutureChecks};
 use super::{Crawl, Local, Monitor, Report, introduction};
 use crate::sequence::Seq;
 use crate::state::State;
@@ -65,13 +67,21 @@ struct World {
     joins: u64,
     expired_through: usize,
     future_cursor: u64,
-    lowest_cursor: u64,
+    future_checks: FutureChecks,
+    cursors: Cursors,
     has_stranger: bool,
     strangers_send_cursors: bool,
-    /// There has been no event and no crawl request since startup.
+    /// There has been no crawl request since startup, and no event except a prompted probe.
     is_idle: bool,
     requests: u64,
     relay: Relay,
+}
+
+fn subscribe(state: &mut State, cursors: &mut Cursors, cursor: u64) {
+    cursors.add(cursor);
+    for value in subscriptions::resumed(state, cursor) {
+        state.values.set(&value, state.newest);
+    }
 }
 
 impl World {
@@ -82,7 +92,7 @@ impl World {
 
     /// Whether the status has a fault, or the notice that replaces a new one after an idle startup.
     fn is_reported(&self) -> bool {
-        let is_unconfirmed = self.health.notice().is_some_and(|notice| notice.contains("before this PDS started"));
+        let is_unconfirmed = self.health.notice().is_some_and(|notice| notice.contains("that it has every event"));
         self.health.fault().is_some() || self.is_idle && is_unconfirmed
     }
 
@@ -106,7 +116,8 @@ impl World {
         self.monitor = Monitor::new(self.local().seq, false, false);
         (self.joins, self.has_stranger, self.relay.connection) = (0, false, None);
         self.future_cursor = 0;
-        self.lowest_cursor = u64::MAX;
+        self.future_checks = FutureChecks::default();
+        self.cursors = Cursors::default();
         self.tick_server();
         assert_eq!((self.health.fault(), self.requests), (fault, requests), "seed {}: a restart", self.seed);
     }
@@ -121,7 +132,11 @@ impl World {
 
     fn look_up(&mut self, local: Local, cursor: u64) {
         self.requests += 1;
-        if matches!(self.relay.condition, Condition::Down | Condition::Removed | Condition::WithoutMethods) {
+        // The server cannot list the accounts of expired events.
+        let has_expired = cursor < self.expired_through as u64 && !self.health.needs_only_sample();
+        if has_expired
+            || matches!(self.relay.condition, Condition::Down | Condition::Removed | Condition::WithoutMethods)
+        {
             if self.health.needs_crawl_check(local) {
                 self.requests += 1;
                 self.health.crawl_checked(local.now, self.crawl_result());
@@ -162,21 +177,28 @@ impl World {
             _ if !relay.knows_host => (Check::HostNotFound, Some(&empty)),
             _ => (Check::Reported(&full), Some(&full)),
         };
-        if self.health.needs_future_cursor_check(local.now, self.future_cursor) {
+        if let Some(value) = self.health.track_resumption(&self.state, URL, &self.cursors) {
+            self.state.values.set(&value, self.state.newest);
+        }
+        if self.future_checks.is_due(local.now, self.future_cursor) {
             self.requests += 1;
-            self.observe();
-            self.health.future_cursor_checked(local, self.future_cursor, check);
+            self.future_checks.checked(local.now, self.future_cursor, check);
+            self.health.subscriber_checked(local, Some(self.future_cursor), check);
             self.store();
         }
+        let fault = self.health.fault();
         self.health.tick(local, local.seq);
         let is_scheduled = self.monitor.tick(local);
         if is_scheduled {
             self.health.allow_faults();
         }
+        if self.health.fault() != fault {
+            self.store();
+        }
         let is_introduction_due = self.health.introduction().tick(local, self.joins);
         if is_scheduled || self.health.is_check_due(local.now) {
             self.requests += 1;
-            self.observe();
+            self.observe(check);
             self.health.checked(local, local.seq, check);
             if let Some(report) = report {
                 self.monitor.reported(local, report);
@@ -189,6 +211,7 @@ impl World {
             }
         } else if is_introduction_due {
             self.requests += 1;
+            self.health.subscriber_checked(local, None, check);
             self.health.introduction().checked(local, check);
         } else {
             return;
@@ -207,14 +230,19 @@ impl World {
         if self.health.take_probe(local.now) {
             let may_have_joined = self.joins > 0 && self.relay.knows_host && self.relay.reported == 0;
             assert!(!self.is_idle || may_have_joined, "seed {}: a probe after an idle startup", self.seed);
+            let stays_idle = self.is_idle && self.health.is_prompted();
+            if self.health.is_prompted() {
+                self.monitor.ignore_probe(self.local().seq);
+            }
             self.health.probed(local.now, self.local().seq);
             self.send(0, false);
+            self.is_idle = stays_idle;
         }
         self.store();
     }
 
-    fn observe(&mut self) {
-        self.health.observe_firehose(self.expired_through as u64, self.lowest_cursor);
+    fn observe(&mut self, check: Check<'_>) {
+        self.health.observe_firehose(&self.state, self.expired_through as u64, &self.cursors, check);
         self.health.introduction().expect_accounts(ACCOUNTS, self.state.sequence.durable);
     }
 
@@ -235,7 +263,7 @@ impl World {
             self.future_cursor = relay.cursor as u64;
         } else if relay.knows_host && relay.connection.is_none() {
             relay.connection = Some(if relay.cursor > 0 { relay.cursor.max(self.expired_through) } else { newest });
-            self.lowest_cursor = self.lowest_cursor.min(relay.cursor as u64);
+            subscribe(&mut self.state, &mut self.cursors, relay.cursor as u64);
             self.joins += u64::from(relay.cursor == 0);
         }
         if let Some(read) = relay.connection.filter(|read| *read < newest && is_reading) {
@@ -264,6 +292,12 @@ impl World {
         }
     }
 
+    fn subscribe_stranger(&mut self, cursor: Option<u64>) {
+        self.has_stranger = true;
+        self.joins += u64::from(cursor.is_none());
+        subscribe(&mut self.state, &mut self.cursors, cursor.unwrap_or(0));
+    }
+
     /// Strangers and restarts, which must change no verdict.
     fn disturb(&mut self, random: &mut SplitMix) {
         for _ in 0..random.below(6) {
@@ -271,7 +305,7 @@ impl World {
                 0 => self.restart(),
                 1 => self.has_stranger = false,
                 _ if self.strangers_send_cursors => self.has_stranger = true,
-                _ => (self.has_stranger, self.joins) = (true, self.joins + 1),
+                _ => self.subscribe_stranger(None),
             }
             self.run(random.below(20), random);
         }
@@ -367,7 +401,8 @@ fn event_just_before_a_restart_must_be_confirmed() {
 
 #[test]
 fn every_outage_is_a_fault_and_every_relay_hears_of_each_account_once() {
-    for seed in 0..200 {
+    // In the last two, a cursor comes to rest at an event that lookups confirmed before a restart.
+    for seed in (0..200).chain([211, 250]) {
         let (mut world, mut random) = (World { seed, ..World::default() }, SplitMix::new(seed));
         world.start_tracking();
         world.send(0, false);
@@ -454,78 +489,6 @@ fn relay_that_connects_unasked_to_an_idle_pds_hears_of_every_account() {
     }
 }
 
-/// Regression: an upgrade or a restore leaves no stored cursor, and every event then counted as read.
-#[test]
-fn startup_without_a_stored_cursor_finds_only_real_faults() {
-    use Condition::{GaveUp, Throttled, Up, WithoutStatus};
-    for (condition, is_fault) in [(Up, false), (WithoutStatus, false), (Throttled, true), (GaveUp, true)] {
-        for seed in 0..20 {
-            let (mut world, mut random) = with_reading_relay(seed, 130);
-            world.relay.condition = condition;
-            world.send(0, false);
-            world.send(1, false);
-            let events = world.events.len();
-            if condition == GaveUp {
-                // A restore. After an upgrade, this relay cannot be told from one that has every event.
-                world.state.values.revoke_single_use();
-            } else {
-                world.state.values = State::default().values;
-            }
-            world.restart();
-            world.run(70, &mut random);
-            assert_eq!((world.is_reported(), world.events.len()), (is_fault, events), "{condition:?}");
-            let requests = world.requests;
-            world.restart();
-            world.run(70, &mut random);
-            assert_eq!(world.is_reported(), is_fault, "{condition:?}");
-            assert!(condition == Throttled || world.requests == requests, "{condition:?} is dialed again");
-        }
-    }
-}
-
-/// Regression: a minute without a subscriber after an upgrade was a fault, although the relay had every event.
-#[test]
-fn absent_relay_is_a_notice_from_an_upgrade_until_a_write() {
-    for condition in [Condition::GaveUp, Condition::Down, Condition::Removed] {
-        for seed in 0..20 {
-            let (mut world, mut random) = with_reading_relay(seed, 130);
-            let (events, requests) = (world.events.len(), world.requests);
-            world.relay.condition = condition;
-            world.state.values = State::default().values;
-            for _ in 0..2 {
-                world.restart();
-                world.run(300, &mut random);
-                assert_eq!((world.health.fault(), world.health.notice().is_some()), (None, true));
-            }
-            assert_eq!(world.requests, requests);
-            // Without a stored cursor, any subscriber passes for a relay that lacks the method.
-            if condition != Condition::Removed {
-                world.disturb(&mut random);
-                world.run(300, &mut random);
-            }
-            assert_eq!((world.health.fault(), world.events.len()), (None, events), "{condition:?}, seed {seed}");
-            world.send(0, false);
-            world.restart();
-            world.run(70, &mut random);
-            assert_eq!((world.health.fault(), world.is_reported()), (None, true));
-        }
-    }
-}
-
-/// Regression: a restart forgot that such a relay had accepted a crawl request, so its latest events were unread.
-#[test]
-fn relay_without_the_method_stays_healthy_across_a_restart() {
-    let (mut world, mut random) = with_new_relay(0, Condition::WithoutStatus);
-    world.run(1, &mut random);
-    world.send(0, false);
-    world.request_crawl();
-    world.run(30, &mut random);
-    world.send(0, false);
-    world.restart();
-    world.run(130, &mut random);
-    assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS));
-}
-
 /// Regression: an earlier sign of life excused a dead relay for as long as anyone subscribed.
 #[test]
 fn dead_relay_is_a_fault_at_the_same_time_with_and_without_a_stranger() {
@@ -568,28 +531,5 @@ fn relay_without_cursors_gets_few_requests_from_a_busy_pds() {
             world.run(1, &mut random);
         }
         assert!(world.requests < 5 * 60, "{condition:?}: {} in an hour", world.requests);
-    }
-}
-
-/// Regression: a minute without a subscriber after a startup was a fault, which a stranger's subscription ended.
-#[test]
-fn stranger_with_a_cursor_neither_begins_nor_ends_a_fault() {
-    use Condition::{Down, GaveUp, Removed, Throttled, Up};
-    for (before, seconds, fault) in [(Up, 1, None), (Down, 1, None), (Down, 130, Some(Fault::Unread))] {
-        for after in [Up, Throttled, GaveUp, Down, Removed] {
-            let (mut world, mut random) = with_reading_relay(0, 130);
-            world.relay.condition = before;
-            world.send(0, false);
-            world.run(seconds, &mut random);
-            world.relay.condition = after;
-            world.restart();
-            for second in 0..400 {
-                world.has_stranger = second > 100;
-                world.run(1, &mut random);
-                // A relay that reconnects and catches up ends its own fault, at the first check.
-                let has_recovered = after == Up && second >= 5;
-                assert_eq!(world.health.fault(), fault.filter(|_| !has_recovered), "{before:?}, then {after:?}");
-            }
-        }
     }
 }

@@ -181,6 +181,10 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
         report = blocking(move || resync_all(&resyncing, with_identity)).await?;
         let (frames, failed) = (report.frames, report.failed);
         tracing::info!(event = "resync", frames, failed, "announced all active accounts again");
+        if with_identity && failed == 0 {
+            let announcer = operator.announcer.clone();
+            blocking(move || announcer.accounts_resent()).await?;
+        }
     }
     let outcomes = blocking(move || operator.announcer.announce(&host, force)).await?;
     report.relays = outcomes

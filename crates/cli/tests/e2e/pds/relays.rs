@@ -540,6 +540,7 @@ fn uncounted_account_is_a_notice_and_a_resync_sends_its_identity() {
     wait_for("the announcement", || (super::newest(&server) == 6).then_some(()));
     relay.respond_with(200, r#"{"status":"active","seq":6,"accountCount":0}"#);
     wait_for("the notice", || status(&server).ok().contains("DID resolution").then_some(()));
+    assert!(status(&server).ok().contains("next: highwater pds announce --resync --yes"));
     let mut socket = subscribe(&server, "?cursor=6");
     assert_eq!(operate(&server, &["announce", "--resync", "--yes"])["frames"], 3);
     read_until(&mut socket, "#identity");

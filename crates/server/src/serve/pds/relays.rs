@@ -3,24 +3,26 @@
 //! An AT Protocol relay subscribes to this PDS's firehose. This module checks each relay with `getHostStatus`, and asks
 //! it to subscribe with `requestCrawl`.
 
+mod requests;
+
 use crate::config::PdsSettings;
 use highwater_api::pds_status;
 use highwater_base::Clock as _;
 use highwater_base::Lock as _;
-use highwater_client::{Client, Options, SetupError, TokenSource, Unanswered, Verb};
+use highwater_client::{Client, Options, SetupError, TokenSource};
 use highwater_disk::SystemClock;
 use highwater_host::{Host, Refused};
 use highwater_node::data_dir::rehearsal;
 use highwater_pds::frame::Kind;
 use highwater_pds::relay::delivery::Lookup;
-use highwater_pds::relay::health::{Check, Fault, Health};
+use highwater_pds::relay::health::{Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
-use highwater_pds::relay::{
-    CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction, is_transient, is_web_page,
-};
+use highwater_pds::relay::subscriptions::FutureChecks;
+use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction};
 use highwater_pds::{AccountId, Fact};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
+use requests::{HostStatus, RelayError, text};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
@@ -33,27 +35,12 @@ const TICK: Duration = Duration::from_secs(1);
 const RELAY_TIMEOUT: Duration = Duration::from_secs(7);
 /// How long a sampled commit gets to reach the relay. On a busy PDS the last one is always in flight.
 const SAMPLE_DELAY: Duration = Duration::from_secs(3);
-/// Characters that are kept of a relay's text, which reaches terminals and logs.
-const TEXT_CHARS_MAX: usize = 200;
-
-#[derive(Debug, thiserror::Error)]
-enum RelayError {
-    #[error(transparent)]
-    Setup(#[from] Arc<SetupError>),
-    #[error(transparent)]
-    Unanswered(#[from] Unanswered),
-    #[error(transparent)]
-    Refused(#[from] std::io::Error),
-    #[error("status {0}")]
-    Status(u16),
-    #[error("its URL serves a web page, so it may not be a relay")]
-    WebPage,
-}
 
 #[derive(Default)]
 struct RelayState {
     monitor: Monitor,
     health: Health,
+    future_checks: FutureChecks,
     report: Report,
     checked_ms: Option<u64>,
     /// Why the last status check failed.
@@ -84,10 +71,8 @@ pub struct Relays {
     pub check_on_boot: bool,
     client: Result<Client, Arc<SetupError>>,
     clock: SystemClock,
-}
-
-fn text(value: &Value) -> Option<String> {
-    value.as_str().map(|text| text.chars().filter(|c| !c.is_control()).take(TEXT_CHARS_MAX).collect())
+    /// Held during a probe, so that the thread of another relay does not take it for a write.
+    probing: Mutex<()>,
 }
 
 /// Records, once, which relays may have read from an earlier release or a replaced server.
@@ -97,25 +82,6 @@ pub(super) fn start_tracking(host: &Host, urls: &[String], has_sent: bool) {
         && let Err(error) = host.store_values(values)
     {
         tracing::warn!(event = "relay_new", %error, "cannot record which relays are new");
-    }
-}
-
-/// A relay's response to `getHostStatus`.
-struct HostStatus {
-    /// For the status page.
-    report: Result<Report, RelayError>,
-    /// The same, but with 0 for the cursor -1, which indigo reports until it has read an event.
-    normalized: Report,
-    is_unknown: bool,
-}
-
-impl HostStatus {
-    fn check(&self) -> Check<'_> {
-        match &self.report {
-            Ok(_) if self.is_unknown => Check::HostNotFound,
-            Ok(_) => Check::Reported(&self.normalized),
-            Err(_) => Check::Failed,
-        }
     }
 }
 
@@ -142,6 +108,7 @@ impl Relays {
             check_on_boot: settings.check_on_boot && !settings.relays.is_empty(),
             client: Client::new(options).map_err(Arc::new),
             clock: SystemClock::new(),
+            probing: Mutex::default(),
         }
     }
 
@@ -160,12 +127,15 @@ impl Relays {
     }
 
     fn tick(&self, relay: &Relay, context: &Context) {
+        self.track_resumption(relay, context);
         self.check_future_cursor(relay, context);
+        let probing = self.probing.locked();
         // Read first, so that every counted subscription is already among the subscribers.
         let joins = context.joins_without_cursor();
         let local = self.local(context.subscribers() > 0);
         let newest = self.host.state(|state| state.sequence.durable);
         let mut state = relay.lock_state();
+        let fault = state.health.fault();
         // No relay is meant to read a rehearsal.
         if rehearsal::check().is_ok() {
             state.health.tick(local, newest);
@@ -176,7 +146,11 @@ impl Relays {
         }
         let is_health_due = state.health.is_check_due(local.now);
         let is_introduction_due = state.health.introduction().tick(local, joins);
-        drop(state);
+        let changed = (state.health.fault() != fault).then(|| state.health.clone());
+        drop((state, probing));
+        if let Some(health) = changed {
+            self.store(&relay.url, &health);
+        }
         if is_scheduled || is_health_due {
             let needs_crawl = self.check(relay, context, local, is_scheduled);
             if needs_crawl {
@@ -187,7 +161,9 @@ impl Relays {
             // Any subscriber can prompt this check, so its failure must not affect the relay's health.
             let response = self.host_status(relay);
             let afterwards = self.local(local.subscribed);
-            relay.lock_state().health.introduction().checked(afterwards, response.check());
+            let mut state = relay.lock_state();
+            state.health.subscriber_checked(afterwards, None, response.check());
+            state.health.introduction().checked(afterwards, response.check());
         } else {
             return;
         }
@@ -208,22 +184,27 @@ impl Relays {
     /// Finds out whether a cursor that got `FutureCursor` was this relay's.
     fn check_future_cursor(&self, relay: &Relay, context: &Context) {
         let cursor = context.future_cursor();
-        if !relay.lock_state().health.needs_future_cursor_check(self.clock.monotonic(), cursor) {
+        if !relay.lock_state().future_checks.is_due(self.clock.monotonic(), cursor) {
             return;
         }
         let response = self.host_status(relay);
-        self.observe(relay, context);
         let local = self.local(context.subscribers() > 0);
+        relay.lock_state().future_checks.checked(local.now, cursor, response.check());
         // Stored before it shows, so that no restart clears it.
         let mut health = relay.lock_state().health.clone();
-        health.future_cursor_checked(local, cursor, response.check());
+        health.subscriber_checked(local, Some(cursor), response.check());
         self.store(&relay.url, &health);
-        relay.lock_state().health.future_cursor_checked(local, cursor, response.check());
+        relay.lock_state().health.subscriber_checked(local, Some(cursor), response.check());
     }
 
-    fn observe(&self, relay: &Relay, context: &Context) {
+    fn track_resumption(&self, relay: &Relay, context: &Context) {
         let mut relay_state = relay.lock_state();
-        self.host.state(|state| relay_state.health.observe(state, context.lowest_cursor()));
+        let value = self.host.state(|state| relay_state.health.track_resumption(state, &relay.url, &context.cursors()));
+        drop(relay_state);
+        if let Some(value) = value {
+            // The next tick repeats a write that fails, and the status already shows a failing disk.
+            drop(self.host.store_values(vec![value]));
+        }
     }
 
     /// Tells a resting or unreported cursor from a stall without sending an event.
@@ -276,32 +257,23 @@ impl Relays {
         relay.lock_state().health.crawl_checked(self.clock.monotonic(), result);
     }
 
-    fn call_request_crawl(&self, relay: &Relay) -> Result<(u16, Value), RelayError> {
-        self.call(relay, "requestCrawl", Some(json!({ "hostname": self.hostname }).to_string()))
-    }
-
-    fn repo_status(&self, relay: &Relay, did: &str) -> Result<Lookup, RelayError> {
-        // A did:web with a port contains a percent sign.
-        let method = format!("getRepoStatus?did={}", did.replace('%', "%25"));
-        let (status, body) = self.call(relay, &method, None)?;
-        Ok(match (status, body["active"].as_bool()) {
-            (200, Some(true)) => match body["rev"].as_str().filter(|rev| !rev.is_empty()).map(str::parse).transpose() {
-                Ok(rev) => Lookup::Active(rev),
-                Err(_) => Lookup::Failed("its revision is not valid".to_owned()),
-            },
-            (200, Some(false)) => Lookup::Inactive(text(&body["status"])),
-            _ if body["error"] == "RepoNotFound" => Lookup::NotFound,
-            _ if is_transient(status) => return Err(RelayError::Status(status)),
-            _ => Lookup::Failed(format!("status {status} is not a repository's status")),
-        })
-    }
-
     fn probe(&self, relay: &Relay) {
         let Some(account) = self.host.state(introduction::first_account) else { return };
+        let _probing = self.probing.locked();
         let before = self.host.state(|state| state.sequence.durable);
-        match self.host.repeat_status(account).wait() {
-            Ok(()) => relay.lock_state().health.probed(self.clock.monotonic(), before),
-            Err(error) => tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot send a probe"),
+        if let Err(error) = self.host.repeat_status(account).wait() {
+            tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot send a probe");
+            return;
+        }
+        let now = self.clock.monotonic();
+        if !relay.lock_state().health.is_prompted() {
+            return relay.lock_state().health.probed(now, before);
+        }
+        // A stranger may have caused this event, so it begins a fault at no relay.
+        for mut state in self.relays.iter().map(Relay::lock_state) {
+            state.health.prompt();
+            state.health.probed(now, before);
+            state.monitor.ignore_probe(before);
         }
     }
 
@@ -328,47 +300,9 @@ impl Relays {
         Local { now: self.clock.monotonic(), seq: self.host.state(|state| state.sequence.ceiling()), subscribed }
     }
 
-    fn call(&self, relay: &Relay, method: &str, body: Option<String>) -> Result<(u16, Value), RelayError> {
-        rehearsal::check()?;
-        let (verb, url) = (
-            if body.is_some() { Verb::Post } else { Verb::Get },
-            format!("{}/xrpc/com.atproto.sync.{method}", relay.url),
-        );
-        let response =
-            self.client.as_ref().map_err(Arc::clone)?.manage(verb, &url, None, body.as_deref().map(str::as_bytes))?;
-        if (200..300).contains(&response.status) && is_web_page(&response.body) {
-            return Err(RelayError::WebPage);
-        }
-        Ok((response.status, serde_json::from_slice(&response.body).unwrap_or_default()))
-    }
-
-    fn host_status(&self, relay: &Relay) -> HostStatus {
-        let method = format!("getHostStatus?hostname={}", self.hostname.replace(':', "%3A"));
-        let response = match self.call(relay, &method, None) {
-            // A relay that lacks the method may serve its home page instead.
-            Err(RelayError::WebPage) => Ok((404, Value::Null)),
-            response => response,
-        };
-        let is_unknown = response.as_ref().is_ok_and(|(_, body)| body["error"] == "HostNotFound");
-        let has_read_nothing = response.as_ref().is_ok_and(|(_, body)| body["seq"].as_i64().is_some_and(|seq| seq < 0));
-        let report = response.and_then(|(status, body)| match status {
-            200 => Ok(Report {
-                status: text(&body["status"]),
-                seq: body["seq"].as_u64(),
-                accounts: body["accountCount"].as_u64(),
-            }),
-            _ if is_transient(status) => Err(RelayError::Status(status)),
-            _ => Ok(Report::default()),
-        });
-        let mut normalized = report.as_ref().cloned().unwrap_or_default();
-        if has_read_nothing {
-            normalized.seq = Some(0);
-        }
-        HostStatus { report, normalized, is_unknown }
-    }
-
     /// This server's state after a relay's response, and the newest event that the relay should reach.
     fn after_response(&self, before: Local, response: &HostStatus) -> (Local, u64) {
+        let _probing = self.probing.locked();
         let afterwards = self.local(before.subscribed);
         let has_no_cursor = response.normalized.seq == Some(0);
         let newest = self.host.state(|state| {
@@ -381,14 +315,21 @@ impl Relays {
     /// Calls `getHostStatus`. Returns whether to request a crawl, which only a check that the monitor scheduled does.
     fn check(&self, relay: &Relay, context: &Context, local: Local, is_scheduled: bool) -> bool {
         let response = self.host_status(relay);
-        self.observe(relay, context);
+        let mut relay_state = relay.lock_state();
+        self.host.state(|state| relay_state.health.expect_accounts(state));
+        drop(relay_state);
+        let cursors = context.cursors();
         let (afterwards, newest) = self.after_response(local, &response);
+        let apply = |health: &mut Health| {
+            self.host.state(|state| health.observe(state, &cursors, response.check()));
+            health.checked(afterwards, newest, response.check());
+        };
         // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.
         let mut health = relay.lock_state().health.clone();
-        health.checked(afterwards, newest, response.check());
+        apply(&mut health);
         self.store(&relay.url, &health);
         let mut state = relay.lock_state();
-        state.health.checked(afterwards, newest, response.check());
+        apply(&mut state.health);
         let report = response.report;
         match &report {
             Ok(report) => self.log_changes(&relay.url, &state.report, report),
@@ -556,6 +497,14 @@ impl Announcer for Relays {
 
     fn lacks_accounts(&self) -> bool {
         self.relays.iter().any(|relay| relay.lock_state().health.introduction().lacks_accounts())
+    }
+
+    fn accounts_resent(&self) {
+        for relay in &self.relays {
+            relay.lock_state().health.introduction().resent();
+            let health = relay.lock_state().health.clone();
+            self.store(&relay.url, &health);
+        }
     }
 
     fn look_up(&self, url: &str, did: &str) -> Option<Lookup> {

@@ -1,9 +1,10 @@
 //! Stores the verdict on a relay, so that it outlasts a restart or a change of leader.
 
-use super::{Cursor, Doubt, Firehose, Health, Phase, Verdict};
+use super::{Cause, Cursor, Doubt, Health, Phase, Verdict};
 use crate::relay::cursors::{cursor_name, stored_cursor};
 use crate::relay::introduction::Introduction;
 use crate::relay::stored::{self, Entry};
+use crate::relay::subscriptions::{Cursors, resume_name};
 use crate::state::State;
 use crate::values::{SINGLE_USE, ServerValue};
 
@@ -33,33 +34,43 @@ impl Health {
             "banned" => Verdict::Banned,
             "unread" if confirmed > 0 => Verdict::Stalled,
             "unread" | "unanswered" => Verdict::Unanswered,
+            "still" if confirmed < newest => Verdict::Still,
             "inherited" if number == newest => Verdict::Unknown(Doubt::Inherited),
             "silent" if confirmed < newest => Verdict::Unknown(Doubt::Unreported),
             _ if confirmed < newest => Verdict::Behind,
             "unreported" if newest > 0 => Verdict::Unknown(Doubt::Unreported),
             _ => Verdict::Current,
         };
-        let cursor = if matches!(word, "assumed" | "unreported") || confirmed == 0 {
+        let cursor = if verdict == Verdict::Still && confirmed == 0 {
+            Cursor::Exact(0)
+        } else if matches!(word, "assumed" | "unreported") || confirmed == 0 {
             Cursor::Unreported
-        } else if confirmed < newest {
-            Cursor::MayRest(confirmed)
         } else {
-            Cursor::Exact(confirmed)
+            // Lookups may have confirmed the events, so the relay's cursor can still come to rest here.
+            Cursor::MayRest(confirmed)
         };
         let future = stored::read(state, &future_name(url));
-        let future_cursor = |word| future.filter(|entry| entry.word == word).map(|entry| entry.number);
         let ahead = stored_ahead(state, url);
-        let withheld = future_cursor("ahead");
+        let withheld = future.filter(|entry| entry.word == "ahead").map(|entry| entry.number);
+        let cause = match verdict {
+            _ if ahead.is_none() && withheld.is_some() => Cause::Subscriber,
+            Verdict::Still => Cause::Server,
+            _ => Cause::None,
+        };
+        let earlier_startup = stored::read(state, &resume_name(url)).map(|entry| entry.number);
+        let needs_check = confirmed < newest || verdict == Verdict::Banned || earlier_startup.is_some();
         Self {
             verdict,
             cursor,
             newest,
             needed: newest,
             ahead_at: ahead.or(withheld),
-            is_prompted: ahead.is_none() && withheld.is_some(),
-            rejected_cursor: future_cursor("rejected"),
-            firehose: Firehose { started_at: cursor.seq().map(|_| state.sequence.ceiling()), ..Firehose::default() },
-            phase: if confirmed < newest || verdict == Verdict::Banned { Phase::Unchecked } else { Phase::Quiet },
+            cause,
+            resume_max: cursor
+                .seq()
+                .filter(|seq| *seq > 0)
+                .map(|_| earlier_startup.unwrap_or(state.sequence.ceiling())),
+            phase: if needs_check { Phase::Unchecked } else { Phase::Quiet },
             introduction: Introduction::load(state, url),
             ..Self::default()
         }
@@ -74,14 +85,23 @@ impl Health {
 
     fn unstored_future(&self, state: &State, url: &str) -> Option<ServerValue> {
         let name = future_name(url);
-        match (self.ahead_at, self.rejected_cursor) {
-            (Some(number), _) if self.is_prompted => stored::change(state, name, Entry { word: "ahead", number }),
-            (None, Some(number)) => stored::change(state, name, Entry { word: "rejected", number }),
+        match self.ahead_at {
+            Some(number) if self.is_prompted() => stored::change(state, name, Entry { word: "ahead", number }),
             _ => stored::delete(state, name),
         }
     }
 
-    /// Everything that must still be stored for [`Self::load`].
+    /// Takes the subscriptions so far, and returns the change to the record that the relay has yet to resume. Store it
+    /// at once, because a subscription deletes that record. A startup without events needs none.
+    pub fn track_resumption(&mut self, state: &State, url: &str, cursors: &Cursors) -> Option<ServerValue> {
+        self.note_resumption(cursors);
+        match self.resume_max.filter(|max| *max < state.sequence.durable) {
+            Some(number) => stored::change(state, resume_name(url), Entry { word: "awaited", number }),
+            None => stored::delete(state, resume_name(url)),
+        }
+    }
+
+    /// Everything else that must still be stored for [`Self::load`].
     #[must_use]
     pub fn unstored_values(&self, state: &State, url: &str) -> Vec<ServerValue> {
         let known = self.cursor.seq().unwrap_or(0);
@@ -96,9 +116,13 @@ impl Health {
             }
             Verdict::Unknown(Doubt::Unreported) => ("unreported", self.newest),
             Verdict::Current => (reading, self.newest),
-            Verdict::Behind | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unverifiable | Doubt::Unconfirmed) => {
-                (reading, known)
+            Verdict::Still | Verdict::Asking { .. } if !self.is_prompted() && self.cursor.seq().is_some() => {
+                ("still", known)
             }
+            Verdict::Behind
+            | Verdict::Still
+            | Verdict::Asking { .. }
+            | Verdict::Unknown(Doubt::Unverifiable | Doubt::Unconfirmed) => (reading, known),
         };
         let cursor = stored::change(state, cursor_name(url), Entry { word, number });
         let future = self.unstored_future(state, url);

@@ -1,6 +1,7 @@
 //! Tests relays whose cursors are current although events did not arrive.
 
 use super::*;
+use crate::relay::stored;
 
 impl World {
     fn write(&mut self, events: usize) {
@@ -48,7 +49,7 @@ fn accounts_are_announced_again_only_if_unread_events_expired() {
 }
 
 #[test]
-fn unresolved_account_is_a_notice_until_the_relay_counts_it() {
+fn unresolved_account_is_a_notice_until_it_is_sent_again() {
     for events_per_second in [0, 1] {
         for unresolved in [0, 1, ACCOUNTS] {
             let (mut world, mut random) = with_new_relay(0, Condition::Up);
@@ -62,8 +63,15 @@ fn unresolved_account_is_a_notice_until_the_relay_counts_it() {
             assert_eq!(world.has_notice("DID resolution"), unresolved > 0);
             world.relay.unresolved.clear();
             for account in 0..ACCOUNTS {
+                world.send(account, false);
+            }
+            world.run(70, &mut random);
+            world.restart();
+            assert_eq!(world.has_notice("--resync"), unresolved > 0, "a later post brings back no earlier one");
+            for account in 0..ACCOUNTS {
                 world.send(account, true);
             }
+            world.health.introduction().resent();
             world.run(70, &mut random);
             assert_eq!((world.health.fault(), world.health.notice()), (None, None));
         }
@@ -92,7 +100,7 @@ fn rollback_is_found_if_writes_pass_the_cursor_before_any_check() {
         let cursor = world.roll_back();
         if is_rejected {
             world.tick_relay(&mut random);
-            world.lowest_cursor = 0;
+            world.subscribe_stranger(Some(1));
         }
         world.write(4);
         world.run(70, &mut random);
@@ -119,16 +127,75 @@ fn stored_evidence_matches_the_golden_file() {
     world.relay.unresolved.extend(0..ACCOUNTS);
     world.run(130, &mut random);
     world.relay.reported = 9;
-    let mut lines = String::new();
-    for condition in [Condition::Down, Condition::Idle] {
-        world.restart();
-        world.relay.condition = condition;
-        world.future_cursor = 9;
-        world.tick_server();
-        world.restart();
-        assert!(world.has_notice("ahead"));
-        lines += &world.stored_line("once.relay-future.");
-    }
+    // This value is no longer written, and means nothing.
+    let rejected = stored::Entry { word: "rejected", number: 9 };
+    let value = stored::change(&world.state, format!("once.relay-future.{URL}"), rejected).unwrap();
+    world.state.values.set(&value, world.state.newest);
+    let mut lines = world.stored_line("once.relay-future.");
+    world.restart();
+    assert!(!world.has_notice("ahead"));
+    world.relay.condition = Condition::Idle;
+    world.future_cursor = 9;
+    world.tick_server();
+    world.restart();
+    assert!(world.has_notice("ahead"));
+    lines += &world.stored_line("once.relay-future.");
     lines += &world.stored_line("relay.");
     assert_eq!(lines, include_str!("../../../golden/relay-gaps-1.txt"));
+}
+
+#[test]
+fn overtaken_rollback_is_found_despite_strangers_and_restarts() {
+    for seed in 0..50 {
+        for absence in [Condition::Down, Condition::CutOff] {
+            let (mut world, mut random) = with_reading_relay(seed, 130);
+            world.relay.condition = absence;
+            let cursor = world.roll_back();
+            world.subscribe_stranger([None, Some(0)][random.below(2) as usize]);
+            world.write(5);
+            world.run(1 + random.below(20), &mut random);
+            world.disturb(&mut random);
+            world.relay.condition = Condition::Up;
+            world.run(70, &mut random);
+            assert_eq!(world.health.fault(), Some(Fault::Ahead(cursor)), "{absence:?}, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn crash_just_after_a_late_relay_has_read_is_no_rollback() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.relay.condition = Condition::Down;
+    world.restart();
+    world.write(5);
+    world.run(10, &mut random);
+    world.relay.condition = Condition::Up;
+    world.tick_relay(&mut random);
+    world.restart();
+    world.run(130, &mut random);
+    assert_eq!((world.health.fault(), world.health.notice()), (None, None));
+}
+
+#[test]
+fn future_cursor_during_an_outage_shows_only_what_the_relay_reports() {
+    for is_rolled_back in [false, true] {
+        let (mut world, mut random) = with_reading_relay(0, 130);
+        world.relay.condition = Condition::Down;
+        world.future_cursor = if is_rolled_back { world.roll_back() } else { 9_999 };
+        world.run(10, &mut random);
+        assert_eq!(world.health.notice(), None);
+        world.relay.condition = Condition::Idle;
+        world.run(60, &mut random);
+        assert_eq!((world.health.fault(), world.has_notice("ahead")), (None, is_rolled_back));
+    }
+}
+
+#[test]
+fn absent_relay_matches_the_golden_file() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.relay.condition = Condition::Down;
+    world.restart();
+    world.write(1);
+    world.run(10, &mut random);
+    assert_eq!(world.stored_line("once.relay-"), include_str!("../../../golden/relay-absent-1.txt"));
 }

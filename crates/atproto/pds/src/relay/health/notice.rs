@@ -1,0 +1,39 @@
+//! The notices about a relay, with their remedies.
+
+use super::{Doubt, Health, Verdict};
+
+impl Health {
+    /// Why it is unknown whether a relay without a fault has the latest events, and how to find out. The text follows
+    /// the relay's name, and its first command is the next step.
+    #[must_use]
+    pub fn notice(&self) -> Option<&'static str> {
+        match self.verdict {
+            _ if self.fault().is_some() => None,
+            _ if self.ahead_at.is_some() => Some(
+                "reports a cursor that is ahead of this PDS, as after a restore that was not marked, so it will skip \
+                 new posts. Run `highwater pds announce --force`, and then `highwater status` for the remedy",
+            ),
+            Verdict::Unknown(Doubt::Inherited) => Some(
+                "has not reported what it has read since this PDS was upgraded or taken over. To find out whether it \
+                 reads, run `highwater pds announce --force`",
+            ),
+            Verdict::Unknown(Doubt::Unconfirmed) => Some(
+                "has not confirmed that it has every event. To find out whether it reads, run \
+                 `highwater pds announce --force`",
+            ),
+            Verdict::Unknown(Doubt::Unverifiable) => Some(
+                "has not confirmed the latest events. To find out whether it reads, run \
+                 `highwater pds announce --force`",
+            ),
+            Verdict::Unknown(Doubt::Unreported) | Verdict::Asking { .. } => {
+                Some("does not report what it has read. `highwater pds check-relay` compares the accounts with it")
+            }
+            _ if self.introduction.lacks_accounts() => Some(
+                "has counted fewer accounts than are active here. It drops an account's posts if DID resolution fails \
+                 or names another PDS. Once that is repaired, run `highwater pds announce --resync --yes`. \
+                 `highwater pds check-relay` lists the accounts that it still lacks",
+            ),
+            _ => None,
+        }
+    }
+}

@@ -310,6 +310,7 @@ impl<'a> Call<'a> {
             && let Ok(Ok(false)) = tokio::time::timeout(EXPLAIN_TIMEOUT, self.node.hears_majority()).await
         {
             NO_MAJORITY.clone_into(&mut problem.detail);
+            problem.title = (problem.kind == Kind::NoPrimary).then_some("no majority");
             return problem;
         }
         if matches!(problem.kind, Kind::NoPrimary | Kind::OperationUnconfirmed)

@@ -16,6 +16,8 @@ pub(crate) use highwater_api::problem::{KINDS, Kind, ProblemDetails, Retry};
 pub(crate) struct Problem {
     pub kind: Kind,
     pub detail: String,
+    /// Replaces the kind's name where that would give the wrong cause. Clients match the code, which stays.
+    pub title: Option<&'static str>,
     retry: Retry,
     field: Option<String>,
     /// The message of a batch that is at fault.
@@ -26,7 +28,7 @@ pub(crate) struct Problem {
 
 impl Problem {
     pub fn new(kind: Kind, detail: impl Into<String>) -> Self {
-        Self { kind, detail: detail.into(), retry: Retry::Never, field: None, index: None, source: None }
+        Self { kind, detail: detail.into(), title: None, retry: Retry::Never, field: None, index: None, source: None }
     }
 
     /// A problem whose detail is the field's name followed by `what`.
@@ -83,7 +85,7 @@ impl Problem {
         let retry = (status == 504).then_some(self.retry);
         let details = ProblemDetails {
             r#type: format!("/errors/{name}"),
-            title: name.replace('_', " "),
+            title: self.title.map_or_else(|| name.replace('_', " "), str::to_owned),
             status,
             detail: self.detail,
             instance: path.to_owned(),

@@ -94,6 +94,7 @@ fn two_nodes_say_beforehand_that_they_need_a_witness() {
     parallel(&spools, |spool| {
         spool.until(|status| status["primary"].is_null());
         let problem = api.call(&format!("POST queues/{}/messages", spool.name), json!({"body": "never"})).is(503);
+        assert_eq!([&problem["code"], &problem["title"]], ["no_primary", "no majority"]);
         let detail = string(&problem["detail"]);
         assert!(detail.contains("majority") && detail.contains("receiveWithoutMajority"), "{problem}");
     });

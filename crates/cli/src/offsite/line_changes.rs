@@ -19,9 +19,14 @@ pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArgume
     let key_file = key.offsite_key_file.as_ref();
     let key_flag = key_file.map_or(String::new(), |file| format!(" --offsite-key-file {}", quoted(file.display())));
     for other in other_writers(points, chosen) {
+        let choice = if other.history() == chosen.history() && other.line() == chosen.line() {
+            "One of the two is a disk clone, and this restore takes the one that wrote last"
+        } else {
+            "This restore follows the backup's owner"
+        };
         eprintln!(
-            "highwater: warning: another server also backs up here, last at {}. This restore follows the backup's \
-             owner. To restore the other's data, run:\n  \
+            "highwater: warning: another server also backs up here, last at {}. {choice}. \
+             To restore the other's data, run:\n  \
              highwater restore {url}{key_flag} --point {} --data NEW_DIRECTORY",
             output::time(other.time.0),
             other.id()

@@ -1,5 +1,6 @@
 //! Decides which point a restore takes. The status of each server follows from the same decision.
 
+use super::branch;
 use super::error::Error;
 use super::line;
 use super::point::{Kind, Point, Run, tips_at};
@@ -7,6 +8,7 @@ use super::record::Record;
 use super::retention::HOUR_MS;
 use super::writer::Writer;
 use highwater_base::Millis;
+use std::cmp::Reverse;
 
 /// The owner's newest restore point, or the newest up to the time `at`.
 /// # Errors
@@ -35,7 +37,30 @@ pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
     };
     let was_live = |head: &Point| head.line_ended_at.is_some_and(|ended_at| ended_at > chosen.time);
     others.extend(line::heads(points).into_iter().filter(|head| is_predecessor(head) && was_live(head)));
+    for tip in other_branches(points, chosen) {
+        if others.iter().all(|other| other.run != tip.run) {
+            others.push(tip);
+        }
+    }
     others
+}
+
+/// The newest points of the disk clones that had begun by `chosen`, or of their originals. The newest comes first.
+fn other_branches(points: &[Point], chosen: &Point) -> Vec<Point> {
+    let heads = line::heads(points);
+    let is_other = |tip: &Point| {
+        let Some(head) = heads.iter().find(|head| head.is_in_line_of(&tip.run)) else { return false };
+        if chosen.record.is_some_and(|own| tip.is_left_out_by(&own)) {
+            // The branch that still writes need not have its line's highest number.
+            return head.line_ended_at.is_none() && tip.time > head.time;
+        }
+        let has_moved_on = !tip.is_in_line_of(&chosen.run) && tip.run == head.run;
+        tip.run != chosen.run && tip.run.after < chosen.number && !has_moved_on
+    };
+    let mut tips = branch::tips(points);
+    tips.retain(|tip| tip.run.history == chosen.run.history && is_other(tip));
+    tips.sort_by_key(|tip| Reverse(tip.time));
+    tips
 }
 
 /// The newest points of the recorded writers that have not ended, except for `own`.

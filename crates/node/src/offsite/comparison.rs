@@ -2,8 +2,8 @@
 
 use super::bucket::Bucket;
 use super::error::Error;
-use super::manifest::Part;
-use super::partition::{contains_log, export_meta};
+use super::manifest::{Manifest, Part};
+use super::partition::{CheckpointMeta, contains_log, export_meta};
 use super::point::Point;
 use super::source::Source;
 use crate::api::offsite::History;
@@ -64,6 +64,56 @@ pub(super) fn is_ahead(bucket: &Bucket, point: &Point, other: &Point) -> Result<
     Ok(parts.iter().any(is_longer))
 }
 
+/// Whether the server cannot have reached its positions from those of this manifest.
+pub(super) fn is_rolled_back(manifest: &Manifest, source: &mut dyn Source) -> bool {
+    PartitionId::permanent(manifest.groups).any(|id| {
+        let saved = manifest.parts.get(&id.owner().to_string()).and_then(|part| part.position);
+        saved.is_some_and(|saved| source.position(id).is_ok_and(|now| now.is_rolled_back_from(&saved.to_actual())))
+    })
+}
+
+/// Whether the server comes from `tip`, and the writer of `other` does not. Both are of one history.
+/// # Errors
+/// As [`compare`], and the damage of either point.
+pub(super) fn is_only_heir(
+    bucket: &Bucket,
+    tip: &Point,
+    other: &Point,
+    source: &mut dyn Source,
+) -> Result<bool, Error> {
+    let manifest = bucket.manifest(tip)?;
+    let mut other_parts = bucket.manifest(other)?.parts;
+    // An outdated part does not show what its writer has.
+    other_parts.retain(|_, part| part.fault.is_none());
+    for (name, part) in &manifest.parts {
+        if let Some(id) = PartitionId::from_name(name)
+            && let Some(other_part) = other_parts.get(name)
+            && let Some(log) = saved_meta(bucket, tip.run.history, id, part)?
+            && let Some(other_log) = saved_meta(bucket, tip.run.history, id, other_part)?
+            && !contains_log(id, log, other_log)
+        {
+            // The entries of a start are the same on any copy, but only an heir is in a later term than those.
+            return Ok(compare(bucket, tip, source)? == Writes::All && !is_rolled_back(&manifest, source));
+        }
+    }
+    Ok(false)
+}
+
+/// `None` if the part has no valid index.
+fn saved_meta(
+    bucket: &Bucket,
+    history: History,
+    id: PartitionId,
+    part: &Part,
+) -> Result<Option<CheckpointMeta>, Error> {
+    if part.position.is_none_or(|position| position.applied == 0) {
+        return Ok(None);
+    }
+    let files = bucket.files(history, part, &mut Vec::new())?;
+    let index = bucket.with_index(history, &files, &store_folder(id), |store| store.read_index(id.owner()))?;
+    Ok(index.ok().map(|index| index.meta()))
+}
+
 fn compare_part(
     bucket: &Bucket,
     history: History,
@@ -82,8 +132,6 @@ fn compare_part(
         return Ok(if own.is_rolled_back_from(&position.to_actual()) { Writes::Lacking } else { Writes::All });
     };
     let own = export_meta(id, &*export).map_err(|why| unavailable(&why))?;
-    let files = bucket.files(history, part, &mut Vec::new())?;
-    let saved = bucket.with_index(history, &files, &store_folder(id), |store| store.read_index(id.owner()))?;
-    let Ok(saved) = saved else { return Ok(Writes::Unknown) };
-    Ok(if contains_log(id, saved.meta(), own) { Writes::All } else { Writes::Lacking })
+    let Some(saved) = saved_meta(bucket, history, id, part)? else { return Ok(Writes::Unknown) };
+    Ok(if contains_log(id, saved, own) { Writes::All } else { Writes::Lacking })
 }

@@ -1,5 +1,6 @@
 //! What one listing of `points/` shows: the restore points, their lines and the ownership records.
 
+use super::branch;
 use super::line;
 use super::point::Point;
 use super::record::{Reason, Record};
@@ -39,6 +40,7 @@ impl Listing {
         }
         for point in &mut points {
             point.record = records.get(&point.writer()).copied();
+            point.is_branched = markers.contains(&branch::marker(&point.run));
         }
         points.sort_by_key(|point| (point.time, point.number));
         Self { points, records, markers }

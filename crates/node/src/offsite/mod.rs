@@ -6,6 +6,7 @@
 //! The [`Uploader`] makes every decision. It gets data, time and entropy from a [`Source`], so that the simulator and
 //! the production [`Service`] run the same code.
 
+mod branch;
 mod bucket;
 mod choice;
 mod cleanup;

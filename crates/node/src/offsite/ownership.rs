@@ -7,9 +7,10 @@
 //! A single server's line also belongs to one data directory. Another directory on its host may be a rollback or a copy,
 //! so it succeeds that line with one of its own.
 
+use super::branch;
 use super::bucket::{Bucket, POINTS};
 use super::choice::{live_heads_beside, owner, owner_record};
-use super::comparison::{Writes, compare, is_ahead};
+use super::comparison::{Writes, compare, is_ahead, is_only_heir};
 use super::error::Error;
 use super::hosts;
 use super::line;
@@ -73,8 +74,19 @@ pub(super) fn settle(
     heads.sort_by_key(|head| (head.line_ended_at.is_none(), !head.is_second(), head.order()));
     let home = find_home(bucket, listing, &heads, source)?;
     let is_new_directory = home.map_or(Ok(false), |home| is_of_other_directory(bucket, listing, &home, source))?;
+    // A partition that stays down must not stop the backup of the others.
+    let unless_overdue = |found| match found {
+        Err(Error::Partition { .. }) if occasion != Occasion::Term => Ok(None),
+        found => found,
+    };
+    let replaced = unless_overdue(find_line_of_replaced_clone(bucket, listing, &heads, source))?;
     if occasion == Occasion::Takeover {
-        return take_over(bucket, listing, history, &heads, home.filter(|_| !is_new_directory), source);
+        // A record names a line, so it can choose between two clones only if one leaves theirs.
+        let tips = branch::tips_and_rollbacks(&listing.points);
+        let is_exclusive = |home: &Point| {
+            !is_new_directory && replaced.is_none() && !tips.iter().any(|tip| tip.is_in_line_of(&home.run))
+        };
+        return take_over(bucket, listing, history, &heads, home.filter(is_exclusive), source);
     }
     let Some(&newest) = heads.last() else {
         if history.restores > 0 {
@@ -83,13 +95,12 @@ pub(super) fn settle(
         return Ok(Start::default());
     };
     let is_single = single_host(source).is_some();
+    if let Some(head) = replaced {
+        let is_barred = !is_single && head.line_ended_at.is_some();
+        return if is_barred { Err(Error::CopiedCluster(bucket.url())) } else { Ok(Start::continuing(head)) };
+    }
     // A single server may have become a cluster in the same deploy.
     let is_on_new_host = home.is_none() && (is_single || is_of_single_server(bucket, &newest)?);
-    // A partition that stays down must not stop the backup of the others.
-    let unless_overdue = |found| match found {
-        Err(Error::Partition { .. }) if occasion == Occasion::Overdue => Ok(None),
-        found => found,
-    };
     if is_new_directory && let Some(head) = find_left_out_directory(listing, &heads, source) {
         return record_move(bucket, listing, &heads, None, vec![head], source);
     }
@@ -156,6 +167,36 @@ pub(super) fn settle(
         }
         _ => Err(Error::CopiedCluster(bucket.url())),
     }
+}
+
+/// The head of the server's line, if a takeover has chosen a disk clone in the same place over it. Only their logs differ.
+fn find_line_of_replaced_clone(
+    bucket: &Bucket,
+    listing: &Listing,
+    heads: &[Point],
+    source: &mut dyn Source,
+) -> Result<Option<Point>, Error> {
+    let Some(owner) = owner_record(&listing.points) else { return Ok(None) };
+    let Some(owners_head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(None) };
+    let tips = branch::tips_and_rollbacks(&listing.points);
+    if tips.is_empty() {
+        return Ok(None);
+    }
+    for head in heads.iter().rev().filter(|head| head.is_left_out_by(&owner)) {
+        if find_last_in_place(bucket, &[*head], source)?.is_none()
+            || is_of_other_directory(bucket, listing, head, source)?
+        {
+            continue;
+        }
+        for tip in tips.iter().filter(|tip| tip.is_in_line_of(&head.run) && tip.run != head.run).chain([head]) {
+            match is_only_heir(bucket, tip, owners_head, source) {
+                Ok(true) => return Ok(Some(*head)),
+                Err(error) if !error.is_damage() => return Err(error),
+                _ => {}
+            }
+        }
+    }
+    Ok(None)
 }
 
 /// The owner's head, if the backup has passed to it from `home` by moves alone, and not by a restore or a takeover.
@@ -286,7 +327,7 @@ pub(super) fn adopt(bucket: &Bucket, listing: &Listing, own: Writer, source: &dy
 
 /// The markers that correct what the listing says about a running server, whose newest point is `newest`.
 pub(super) fn corrections(listing: &Listing, run: &Run, newest: Option<Point>, is_cluster: bool) -> Vec<String> {
-    let mut markers = Vec::new();
+    let mut markers = branch::missing_markers(&listing.points, run.writer());
     if is_cluster && listing.records.get(&run.writer()).is_some_and(|record| !record.is_cluster) {
         markers.push(line::cluster_marker(run.writer()));
     }
@@ -308,7 +349,11 @@ pub(super) fn is_shared(listing: &Listing, own: Writer) -> bool {
     } else {
         listing.records.get(&own).is_some_and(|record| record.reason == Reason::Second)
     };
-    is_left_out || live_heads_beside(&listing.points, own).next().is_some()
+    let has_clone = owner_record(&listing.points).is_some_and(|owner| {
+        let mut branched = listing.points.iter().filter(|point| point.is_branched && point.run.history == own.history);
+        branched.any(|point| point.record.is_some() && !point.is_left_out_by(&owner))
+    });
+    is_left_out || has_clone || live_heads_beside(&listing.points, own).next().is_some()
 }
 
 /// The newest point of every other live line, in all histories.
@@ -407,13 +452,19 @@ fn is_of_other_directory(
 
 /// The head of the server's own line. For a data directory that is new on its host, it is that of the last owner there.
 fn find_home(bucket: &Bucket, listing: &Listing, heads: &[Point], source: &dyn Source) -> Result<Option<Point>, Error> {
-    let Some(last) = find_last_in_place(bucket, heads, source)? else { return Ok(None) };
+    let mut ranked = heads.to_vec();
+    if let Some(owner) = owner_record(&listing.points)
+        && !branch::tips_and_rollbacks(&listing.points).is_empty()
+    {
+        // A replaced clone goes on writing from the same place.
+        ranked.sort_by_key(|head| !head.is_left_out_by(&owner));
+    }
+    let Some(last) = find_last_in_place(bucket, &ranked, source)? else { return Ok(None) };
     if !is_of_other_directory(bucket, listing, &last, source)? {
         return Ok(Some(last));
     }
     let directory = source.directory();
     let is_own = |head: &Point| directory.is_some_and(|directory| listing.is_written_from(head.writer(), directory));
-    let mut ranked = heads.to_vec();
     ranked.sort_by_key(|head| (is_own(head), !head.is_second(), head.record));
     find_last_in_place(bucket, &ranked, source)
 }

@@ -48,7 +48,7 @@ pub(super) struct PartitionCopy {
 }
 
 /// A checkpoint's metadata, and its last applied entry.
-type CheckpointMeta = (Bytes, u64);
+pub(super) type CheckpointMeta = (Bytes, u64);
 
 fn log_of(id: PartitionId, (bytes, applied): CheckpointMeta) -> Option<History> {
     Some(Meta::of_partition(id, bytes, applied).ok()?.history())

@@ -71,12 +71,14 @@ pub struct Point {
     pub(super) line_ended_at: Option<Millis>,
     /// The newest ownership record of its writer. Earlier releases and manual backups write none.
     pub(super) record: Option<Record>,
+    /// Whether a marker says that a clone began to write to its line during its run.
+    pub(super) is_branched: bool,
 }
 
 impl Point {
     /// A point before its manifest is written, and before a listing has shown what became of its line.
     pub(super) fn new(run: Run, number: u64, time: Millis, kind: Kind) -> Self {
-        Self { run, number, time, kind, bytes: 0, line_ended_at: None, record: None }
+        Self { run, number, time, kind, bytes: 0, line_ended_at: None, record: None, is_branched: false }
     }
 
     pub(super) fn writer(&self) -> Writer {

@@ -1,5 +1,6 @@
 //! Decides which restore points expire.
 
+use super::branch;
 use super::line;
 use super::point::{Kind, Point, Run, last_of_each_run, tips};
 use crate::api::offsite::History;
@@ -89,10 +90,12 @@ pub(super) fn expired(all: &[Point], history: History, now: Millis, keep_ms: u64
 /// Each server's newest point, and its newest complete one. `points` are in order.
 fn protected(points: &[Point]) -> Vec<Point> {
     let mut protected = Vec::new();
-    for tip in tips(points) {
+    for tip in tips(points).into_iter().chain(branch::tips(points)) {
         let leads_to_tip = |point: &Point| point.run == tip.run || point.number <= tip.run.after;
         protected.extend(points.iter().rfind(|point| point.kind == Kind::Complete && leads_to_tip(point)).copied());
         protected.push(tip);
     }
+    // The branches are found from the first run that has a marker.
+    protected.extend(last_of_each_run(points).into_values().find(|end| end.is_branched));
     protected
 }

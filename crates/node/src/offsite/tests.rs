@@ -187,6 +187,7 @@ fn a_late_manifest_of_a_deposed_leader_is_no_second_server() {
     let (old, new) = (run(0, 0), run(1, 30_000));
     let mut points = vec![point(old, 1, 10_000), point(old, 2, 30_500), point(new, 2, 30_100)];
     assert_eq!(choose(&points, None).unwrap().run, new);
+    assert_eq!(branch::tips(&points), []);
     points.push(point(old, 3, 40_000));
     assert!(matches!(choose(&points, None), Err(Error::Ambiguous(both)) if both.len() == 2));
 }
@@ -372,6 +373,29 @@ fn directory_marker_lasts_as_long_as_its_line() {
     assert_eq!(line::directory_marker(owner, 0xd1), names[4]);
     assert!(listing.has_directory_of(owner));
     assert_eq!(listing.unused_markers(owner), [names[1], names[2], names[0]]);
+}
+
+/// A disk clone writes to the original's line. The golden file has the names in the order in which they were written.
+#[test]
+fn restore_names_the_other_branch_until_a_takeover() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-4.txt").lines());
+    for (count, expected, other, what) in [
+        (3, "22222222-2", None, "a restart"),
+        (4, "22222222-2", Some("11111111-1"), "the original still runs"),
+        (7, "33333333-4", Some("11111111-2"), "both have written, and the clone restarts"),
+        (10, "33333333-4", Some("11111111-2"), "a takeover without a point"),
+        (11, "aaaaa001-5", None, "a takeover"),
+    ] {
+        let listing = listing_of(&names[..count]);
+        let chosen = choose(&listing.points, None).unwrap();
+        assert_eq!(chosen.id(), expected, "{what}");
+        let others = Vec::from_iter(other_writers(&listing.points, &chosen).iter().map(Point::id));
+        assert_eq!(others, other.as_slice(), "{what}");
+        assert_eq!(ownership::is_shared(&listing, chosen.writer()), other.is_some(), "{what}");
+    }
+    let unmarked = listing_of(&[&names[..3], &names[4..7]].concat()).points;
+    assert_eq!(other_writers(&unmarked, &choose(&unmarked, None).unwrap()).len(), 1);
+    assert_eq!(branch::missing_markers(&unmarked, unmarked[0].writer()), [names[3]]);
 }
 
 #[test]

@@ -38,7 +38,6 @@ pub struct Options {
 
 /// The state of one term as the uploader.
 struct Session {
-    term: u64,
     rounds: Rounds,
     scrub: Scrub,
     cleanup: Cleanup,
@@ -128,6 +127,10 @@ impl Uploader {
     /// # Errors
     /// That of the round, or `Deposed` if another node uploads.
     pub fn take_over(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        if let Some(session) = &mut self.session {
+            // Only the run that ends here can prove that a clone began beside it.
+            session.rounds.audit_points(source)?;
+        }
         self.session = None;
         self.is_copy = false;
         self.round_due = 0;
@@ -140,7 +143,7 @@ impl Uploader {
     /// `None` if another node uploads.
     fn upload_if_due(&mut self, source: &mut dyn Source) -> Option<Result<(), Error>> {
         let term = source.term();
-        if self.session.as_ref().is_some_and(|session| Some(session.term) != term) {
+        if self.session.as_ref().is_some_and(|session| Some(session.rounds.term) != term) {
             self.session = None;
             self.is_pending = true;
             self.failing_since = None;
@@ -217,14 +220,14 @@ impl Uploader {
         let session = match &mut self.session {
             Some(session) => session,
             empty => {
-                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, occasion, source)?;
+                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, term, occasion, source)?;
                 let cleanup = Cleanup::new(self.bucket.clone(), rounds.run.history, now);
                 let scrub = Scrub::new(rounds.run.id, now);
-                empty.insert(Session { term, rounds, scrub, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })
+                empty.insert(Session { rounds, scrub, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })
             }
         };
         let before = session.rounds.point;
-        session.rounds.run(term, source)?;
+        session.rounds.run(source)?;
         if session.rounds.point != before {
             session.cleanup_due = session.cleanup_due.min(now + HOUR_MS.min(keep_ms));
         }

@@ -38,6 +38,9 @@ fn default_restore_never_returns_a_copy_of_a_cluster_that_wrote_later() {
         &[
             "only a queue was written to",
             "an original returned after its copy",
+            "an original returned on a new host after its disk clone",
+            "a disk clone ran in the original's place",
+            "a disk clone outlived its original",
             "a restore asked for the line",
             "a single server was copied",
             "a file copy ran with the original's host",

@@ -16,7 +16,18 @@ use std::sync::Arc;
 /// The first invariant that broke.
 pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
-        let case = seed / 2 % 9;
+        let case = seed / 2 % 11;
+        if case == 10 {
+            return if seed.is_multiple_of(2) {
+                original_returns_after_disk_clone(cluster)
+            } else {
+                disk_clone_outlives_original(cluster)
+            };
+        }
+        if case == 9 {
+            cluster.size = if seed.is_multiple_of(2) { 1 } else { 3 };
+            return disk_clone_in_place(cluster);
+        }
         if case == 8 {
             return file_copy_on_same_host(cluster, seed.is_multiple_of(2));
         }
@@ -57,10 +68,7 @@ pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>
 /// A copy of a single server always gets a backup. It passes for a move if it lacks nothing.
 fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
     cluster.size = 1;
-    shop::set_up(cluster)?;
-    let mut original = Site::new(cluster, Arc::default(), None);
-    original.host = Some("production");
-    original.pass_days(1)?;
+    let mut original = production(cluster)?;
     let mut cloned = clone_volumes(original.cluster);
     if !is_complete {
         repeat_a_job(&mut original)?;
@@ -93,10 +101,7 @@ fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
 /// A copy of the files runs with the original's host name and path. It passes for a move or a rollback at first.
 fn file_copy_on_same_host(cluster: &mut Cluster, is_complete: bool) -> Checked {
     cluster.size = 1;
-    shop::set_up(cluster)?;
-    let mut original = Site::new(cluster, Arc::default(), None);
-    original.host = Some("production");
-    original.pass_days(1)?;
+    let mut original = production(cluster)?;
     let mut cloned = clone_volumes(original.cluster);
     if !is_complete {
         original.pass_days(1)?;
@@ -122,14 +127,11 @@ fn file_copy_on_same_host(cluster: &mut Cluster, is_complete: bool) -> Checked {
 /// A single server is down while its complete copy runs, and then starts on `host`.
 fn original_returns(cluster: &mut Cluster, host: &'static str) -> Checked {
     cluster.size = 1;
-    shop::set_up(cluster)?;
-    let mut original = Site::new(cluster, Arc::default(), None);
-    original.host = Some("production");
-    original.pass_days(1)?;
+    let mut original = production(cluster)?;
     let mut cloned = clone_volumes(original.cluster);
     let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
     copy.host = Some("staging");
-    // With a disk clone and a new host, these events are those of `snapshot_before_deploy`.
+    // `original_returns_after_disk_clone` has the disk clone with a new host.
     if original.host != Some(host) {
         copy.directory += 1;
     }
@@ -153,13 +155,110 @@ fn original_returns(cluster: &mut Cluster, host: &'static str) -> Checked {
     take_back(&mut original, &mut copy)
 }
 
+/// The bucket sees the events of [`snapshot_before_deploy`] with the roles exchanged, so only a takeover can decide.
+fn original_returns_after_disk_clone(cluster: &mut Cluster) -> Checked {
+    cluster.size = 1;
+    let mut original = production(cluster)?;
+    let mut cloned = clone_volumes(original.cluster);
+    let mut copy = in_place_of(&original, &mut cloned);
+    copy.host = Some("staging");
+    copy.pass_days(1)?;
+    check_restore_names(&original)?;
+    original.host = Some("production, deployed again");
+    restart_after(&mut original, &copy)?;
+    check_restore_follows(&copy, &original)?;
+    notice(&mut original, &mut copy)?;
+    original.cluster.trace.count("an original returned on a new host after its disk clone");
+    take_back(&mut original, &mut copy)
+}
+
+/// A disk clone has the host name and path, or the addresses, of an idle original.
+fn disk_clone_in_place(cluster: &mut Cluster) -> Checked {
+    let mut original = production(cluster)?;
+    let mut cloned = clone_volumes(original.cluster);
+    let mut copy = in_place_of(&original, &mut cloned);
+    copy.pass_days(1)?;
+    notice(&mut original, &mut copy)?;
+    check_restore_names_clone(&copy, &original)?;
+    original.take_over()?;
+    original.check_default_point()?;
+    check_shared(&mut original, false)?;
+    // The takeover holds whether or not the clone lacks a write of the owner.
+    for _ in 0..2 {
+        copy.pass_days(1)?;
+        restart_after(&mut copy, &original)?;
+        notice(&mut original, &mut copy)?;
+        check_restore_follows(&original, &copy)?;
+        restart_after(&mut original, &copy)?;
+        check_restore_follows(&original, &copy)?;
+    }
+    original.cluster.trace.count("a disk clone ran in the original's place");
+    Ok(())
+}
+
+/// The original backs up one more write and is lost, before either server has looked for the other.
+fn disk_clone_outlives_original(cluster: &mut Cluster) -> Checked {
+    cluster.size = 1;
+    let mut original = production(cluster)?;
+    let mut cloned = clone_volumes(original.cluster);
+    let mut copy = in_place_of(&original, &mut cloned);
+    copy.write()?;
+    copy.catch_up()?;
+    original.clocks.skipped_ms += copy.now().saturating_sub(original.now());
+    for site in [&mut original, &mut copy] {
+        site.write()?;
+        site.catch_up()?;
+    }
+    // The second period is longer than points stay.
+    for days in [0, 9] {
+        restart_after(&mut copy, &original)?;
+        copy.pass_days(days)?;
+        check_restore_names_clone(&copy, &original)?;
+        check_shared(&mut copy, true)?;
+    }
+    original.cluster.trace.count("a disk clone outlived its original");
+    original.check_bucket()
+}
+
+/// A single server or a cluster that has a backup.
+fn production(cluster: &mut Cluster) -> Checked<Site<'_>> {
+    let is_single = cluster.size == 1;
+    shop::set_up(cluster)?;
+    let mut site = Site::new(cluster, Arc::default(), None);
+    site.host = is_single.then_some("production");
+    site.network = (!is_single).then_some("production");
+    site.pass_days(1)?;
+    Ok(site)
+}
+
+/// A site with the bucket, the time and the whole identity of `original`.
+fn in_place_of<'a>(original: &Site<'_>, cluster: &'a mut Cluster) -> Site<'a> {
+    let mut site = Site::new(cluster, Arc::clone(&original.store), None);
+    site.host = original.host;
+    site.network = original.network;
+    site.clocks.skipped_ms = original.now();
+    site
+}
+
+/// Restarts a site and backs up a write, later than anything that `other` has done.
+fn restart_after(site: &mut Site<'_>, other: &Site<'_>) -> Checked {
+    site.clocks.skipped_ms += other.now().saturating_sub(site.now());
+    restart(site)?;
+    site.pass_days(1)
+}
+
+/// As [`check_restore_follows`], where a marker may have been added to the other's point since it was written.
+fn check_restore_names_clone(taken: &Site<'_>, other: &Site<'_>) -> Checked {
+    taken.check_default_point()?;
+    let others = other_writers(&taken.points(), &taken.newest());
+    let is_named = matches!(others[..], [point] if point.id() == other.newest().id());
+    hold(Invariant::CopyStaysApart, is_named, || format!("a restore names {others:?}"))
+}
+
 /// A snapshot has every write that a single server had before a deploy, and starts after that deploy.
 fn snapshot_before_deploy(cluster: &mut Cluster, is_disk_clone: bool) -> Checked {
     cluster.size = 1;
-    shop::set_up(cluster)?;
-    let mut original = Site::new(cluster, Arc::default(), None);
-    original.host = Some("production");
-    original.pass_days(1)?;
+    let mut original = production(cluster)?;
     let mut cloned = clone_volumes(original.cluster);
     original.host = Some("production, deployed again");
     restart(&mut original)?;
@@ -183,12 +282,7 @@ fn snapshot_before_deploy(cluster: &mut Cluster, is_disk_clone: bool) -> Checked
 
 /// A restore that was meant as a test runs with the settings of production.
 fn test_restore(cluster: &mut Cluster) -> Checked {
-    let is_single = cluster.size == 1;
-    shop::set_up(cluster)?;
-    let mut original = Site::new(cluster, Arc::default(), None);
-    original.host = is_single.then_some("production");
-    original.network = (!is_single).then_some("production");
-    original.pass_days(1)?;
+    let mut original = production(cluster)?;
     let disk = original.restored_disk(original.newest())?;
     disk.power_loss();
     original.pass_days(1)?;

@@ -88,6 +88,10 @@ pub fn run_offsite(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
         site.cluster.run_between(1_000..3_000, &mut site.shop)?;
         site.catch_up()?;
         scenario(&mut site)?;
+        let has_clone = site.store.state().objects.keys().any(|object| object.contains("-branched-"));
+        hold(Invariant::StatusIsHonest, !has_clone || name == "second server", || {
+            "a clone is recorded, and none ran".to_owned()
+        })?;
         if site.store.state().deleted_packs > 0 {
             site.cluster.trace.count("pack deleted");
         }

@@ -1,0 +1,234 @@
+//! Copies, moves and rollbacks of a single server.
+
+use super::{assert_restores_beside, deploy, restore, wait_until_shared, with_complete_copy, with_older_copy};
+use crate::fixture::{Server, copy_folder, folder, highwater, text};
+use crate::offsite::{Bucket, append_and_wait, status};
+use crate::pds::base;
+use std::fs;
+use std::path::Path;
+
+/// Exchanges a stopped server's directory with `other` and starts it, like a container with a fixed host name.
+fn swap_volume(server: &mut Server, other: &Path) {
+    let aside = other.with_file_name("aside");
+    for (from, to) in [(&*server.data, &*aside), (other, &*server.data), (&*aside, other)] {
+        fs::rename(from, to).expect("it can be renamed");
+    }
+    server.restart();
+}
+
+/// Regression: the copy continued the original's line, so a restore gave no warning and a takeover did not hold.
+#[test]
+fn file_copy_with_the_same_host_and_path_is_another_writer() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&server), "old ");
+    server.terminate();
+    let [other, third] = ["other-volume", "third-volume"].map(|name| folder.path().join(name));
+    copy_folder(&server.data, &other);
+    highwater(["mark-restored", "--moved", "--data", text(&other)]).ok();
+    swap_volume(&mut server, &other);
+    append_and_wait(&base(&server), "test");
+    restore(&bucket).0.fails(0, &["the line of writes changed", "--point"]);
+    server.terminate();
+
+    swap_volume(&mut server, &other);
+    append_and_wait(&base(&server), "real");
+    assert_restores_beside(&bucket, "old real", "old test");
+    wait_until_shared(&server, true);
+    highwater(["backup", "take-over", "--url", &base(&server)]).ok();
+    server.terminate();
+
+    swap_volume(&mut server, &other);
+    append_and_wait(&base(&server), " again");
+    assert_restores_beside(&bucket, "old real", "old test again");
+    wait_until_shared(&server, true);
+    server.terminate();
+
+    // A copy of the replaced copy has no better claim.
+    copy_folder(&server.data, &third);
+    swap_volume(&mut server, &third);
+    append_and_wait(&base(&server), "!");
+    assert_restores_beside(&bucket, "old real", "old test again!");
+    server.terminate();
+
+    // A copy of the owner's files continues the owner, although the other wrote last.
+    fs::remove_dir_all(&third).expect("removed");
+    copy_folder(&other, &third);
+    swap_volume(&mut server, &third);
+    append_and_wait(&base(&server), " too");
+    assert_restores_beside(&bucket, "old real too", "old test again!");
+}
+
+/// Regression: the clone's next start passed for a rollback, and undid the takeover.
+#[test]
+fn takeover_holds_against_a_disk_clone_with_the_same_host_and_path() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, clone] = with_older_copy(&bucket);
+    // A disk clone keeps the identity of this file.
+    fs::remove_file(clone.data.join("cluster")).expect("removed");
+    fs::hard_link(server.data.join("cluster"), clone.data.join("cluster")).expect("linked");
+    swap_volume(&mut server, &clone.data);
+    append_and_wait(&base(&server), "test");
+    server.terminate();
+    swap_volume(&mut server, &clone.data);
+    append_and_wait(&base(&server), " too");
+    highwater(["backup", "take-over", "--url", &base(&server)]).ok();
+    for (note, expected) in [(" again", "old real too"), ("!", "old real too!")] {
+        server.terminate();
+        swap_volume(&mut server, &clone.data);
+        append_and_wait(&base(&server), note);
+        assert_restores_beside(&bucket, expected, "old test again");
+        wait_until_shared(&server, true);
+    }
+}
+
+#[test]
+fn second_writer_stays_one_on_the_host_of_the_owner() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+    swap_volume(&mut production, &staging.data);
+    append_and_wait(&base(&production), " again");
+    assert_restores_beside(&bucket, "old real", "old test again");
+}
+
+#[test]
+fn rollback_in_place_from_a_file_copy_needs_no_command() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, archive] = with_older_copy(&bucket);
+    for note in ["first", "second"] {
+        fs::remove_dir_all(&server.data).expect("removed");
+        copy_folder(&archive.data, &server.data);
+        server.restart();
+        append_and_wait(&base(&server), note);
+        let (output, notes) = restore(&bucket);
+        assert_eq!(notes, format!("old {note}"));
+        output.fails(0, &["from an older or copied data directory", "--point"]);
+        wait_until_shared(&server, false);
+        // An earlier takeover must not count against the next rollback.
+        highwater(["backup", "take-over", "--url", &base(&server)]).ok();
+        server.terminate();
+    }
+}
+
+/// Regression: the first advice was `mark-restored`, which made the copy the owner.
+#[test]
+fn unmarked_file_copy_is_told_to_leave_the_prefix_first() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [production, mut staging] = with_older_copy(&bucket);
+    fs::remove_dir_all(&staging.data).expect("removed");
+    copy_folder(&production.data, &staging.data);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    let details = status(&base(&staging))["details"].to_string();
+    assert!(details.contains("If this is a staging copy, first remove `offsite`"), "{details}");
+}
+
+#[test]
+fn original_on_a_new_host_is_not_left_out_in_favor_of_its_copy() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    deploy(&mut production);
+    append_and_wait(&base(&production), "real");
+    assert_restores_beside(&bucket, "old real", "old test");
+    wait_until_shared(&production, true);
+}
+
+#[test]
+fn older_copy_of_an_original_that_has_returned_is_a_second_writer() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    append_and_wait(&base(&production), " too");
+    production.terminate();
+    fs::remove_dir_all(&staging.data).expect("removed");
+    copy_folder(&production.data, &staging.data);
+    production.restart();
+    append_and_wait(&base(&production), "!");
+    deploy(&mut staging);
+    append_and_wait(&base(&staging), " test");
+    assert_eq!(restore(&bucket).1, "old real too!");
+}
+
+/// Regression: a restore returned the copy's data, and neither server reported anything.
+#[test]
+fn older_copy_of_a_single_server_backs_up_beside_the_owner() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    wait_until_shared(&staging, true);
+    assert_eq!(restore(&bucket).1, "old real");
+    let restored = bucket.run(&["restore", "--data", text(&folder.path().join("whole"))], &[]).json();
+    assert_eq!(restored["other_writers"].as_array().map(Vec::len), Some(1), "{restored}");
+    production.restart();
+    wait_until_shared(&production, true);
+    production.terminate();
+
+    // It was a recovery from a snapshot after all.
+    highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
+    assert_eq!(restore(&bucket).1, "old test");
+    wait_until_shared(&staging, false);
+}
+
+#[test]
+fn return_to_an_earlier_host_is_a_move() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut first, mut second] = with_complete_copy(&bucket);
+    second.terminate();
+    fs::remove_dir_all(&first.data).expect("removed");
+    copy_folder(&second.data, &first.data);
+    highwater(["mark-restored", "--moved", "--data", text(&first.data)]).ok();
+    first.restart();
+    append_and_wait(&base(&first), " real");
+    first.terminate();
+    assert_eq!(restore(&bucket).1, "old test real");
+
+    // A retired machine that boots again looks like an original that returns after its copy has run.
+    second.restart();
+    append_and_wait(&base(&second), " stale");
+    assert_restores_beside(&bucket, "old test stale", "old test real");
+    wait_until_shared(&second, true);
+    second.terminate();
+    first.restart();
+    append_and_wait(&base(&first), " too");
+    assert_restores_beside(&bucket, "old test real too", "old test stale");
+}
+
+#[test]
+fn restore_after_a_complete_copy_asks_only_while_both_write() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    assert_restores_beside(&bucket, "old real", "old test");
+    wait_until_shared(&production, true);
+
+    // A single point right after a start could be the last upload of a server that stops.
+    append_and_wait(&base(&staging), " ");
+    append_and_wait(&base(&staging), "again");
+    restore(&bucket).0.fails(2, &["--point"]);
+    append_and_wait(&base(&production), " too");
+    restore(&bucket).0.fails(2, &["--point"]);
+
+    staging.terminate();
+    production.terminate();
+    production.restart();
+    append_and_wait(&base(&production), "!");
+    assert_restores_beside(&bucket, "old real too!", "old test again");
+}

@@ -1,0 +1,114 @@
+//! A takeover or a restore changes the owner.
+
+use super::{assert_restores_beside, deploy, restore, staging_for, wait_until_shared, with_complete_copy};
+use crate::fixture::{folder, highwater, text};
+use crate::offsite::{Bucket, append_and_wait};
+use crate::pds::base;
+
+#[test]
+fn takeover_outlasts_the_deploys_of_both_servers() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    production.restart();
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    append_and_wait(&base(&staging), " again");
+    let mut expected = "old ".to_owned();
+    for _ in 0..2 {
+        production.terminate();
+        staging.terminate();
+        deploy(&mut staging);
+        append_and_wait(&base(&staging), " and again");
+        assert_eq!(restore(&bucket).1, expected);
+        deploy(&mut production);
+        append_and_wait(&base(&production), "real");
+        expected += "real";
+        assert_eq!(restore(&bucket).1, expected);
+    }
+}
+
+/// Regression: the takeover reported success, and a restore went on returning the test's data.
+#[test]
+fn takeover_ends_a_test_restore() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut production = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&production), "old ");
+    let mut staging = staging_for(&production, &bucket);
+    bucket.run(&["restore", "--data", text(&staging.data)], &[]).ok();
+    append_and_wait(&base(&production), "real");
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    let (output, notes) = restore(&bucket);
+    assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real", false), "{}", output.stderr);
+    wait_until_shared(&production, false);
+
+    // The test server comes back, and does not win by writing last.
+    production.terminate();
+    staging.restart();
+    append_and_wait(&base(&staging), " again");
+    wait_until_shared(&staging, true);
+    let (output, notes) = restore(&bucket);
+    assert_eq!(notes, "old real");
+    output.fails(0, &["another server also backs up here"]);
+    deploy(&mut production);
+    append_and_wait(&base(&production), " too");
+    wait_until_shared(&production, true);
+    assert_eq!(restore(&bucket).1, "old real too");
+}
+
+/// Regression: the restore asked for a point for good, because the retired server had run once more.
+#[test]
+fn restore_follows_a_restored_server_after_its_restart() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut retired = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&retired), "old ");
+    let mut restored = staging_for(&retired, &bucket);
+    bucket.run(&["restore", "--data", text(&restored.data)], &[]).ok();
+    restored.restart();
+    append_and_wait(&base(&restored), "real");
+    append_and_wait(&base(&retired), "stale");
+    restore(&bucket).0.fails(2, &["--point"]);
+
+    retired.terminate();
+    restored.terminate();
+    restored.restart();
+    append_and_wait(&base(&restored), " too");
+    assert_restores_beside(&bucket, "old real too", "old stale");
+    wait_until_shared(&restored, true);
+
+    // The same holds if the retired server has recorded a move.
+    restored.terminate();
+    deploy(&mut retired);
+    append_and_wait(&base(&retired), " again");
+    retired.terminate();
+    restored.restart();
+    append_and_wait(&base(&restored), "!");
+    assert_restores_beside(&bucket, "old real too!", "old stale again");
+}
+
+/// Only the operator can tell this copy from a moved server whose retired machine has run once more.
+#[test]
+fn restarted_complete_copy_is_reported_by_both_until_a_takeover() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    production.restart();
+    append_and_wait(&base(&production), "real");
+    staging.restart();
+    append_and_wait(&base(&staging), " again");
+    assert_restores_beside(&bucket, "old test again", "old real");
+    wait_until_shared(&production, true);
+    wait_until_shared(&staging, true);
+
+    staging.terminate();
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    staging.restart();
+    append_and_wait(&base(&staging), "!");
+    assert_restores_beside(&bucket, "old real", "old test again!");
+}

@@ -1,0 +1,128 @@
+//! The backup was begun by a release without ownership records.
+
+use super::{assert_restores_beside, deploy, restore, staging_for, wait_until_shared, with_older_copy};
+use crate::fixture::{Server, copy_folder, folder, highwater};
+use crate::offsite::{Bucket, append_and_wait};
+use crate::pds::base;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// Regression: the snapshot passed for an original that returns, and a restore returned its data.
+#[test]
+fn snapshot_from_before_a_deploy_is_a_second_writer() {
+    // The first of the two deploys, or the second, may also be the upgrade from a release without records.
+    for unrecorded_hosts in 0..=2 {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let mut production = bucket.server(folder.path(), "100ms");
+        append_and_wait(&base(&production), "old ");
+        production.terminate();
+        let mut staging = staging_for(&production, &bucket);
+        copy_folder(&production.data, &staging.data);
+        let mut markers = Vec::new();
+        for (host, note) in [(1, "real"), (2, " too")] {
+            if host <= unrecorded_hosts {
+                markers.push(remove_record(&bucket));
+            }
+            if host == unrecorded_hosts {
+                for marker in &markers {
+                    write_marker(marker);
+                }
+            }
+            deploy(&mut production);
+            append_and_wait(&base(&production), note);
+            production.terminate();
+        }
+        deploy(&mut staging);
+        append_and_wait(&base(&staging), "test");
+        assert_restores_beside(&bucket, "old real too", "old test");
+        wait_until_shared(&staging, true);
+
+        staging.terminate();
+        production.restart();
+        wait_until_shared(&production, true);
+        deploy(&mut staging);
+        append_and_wait(&base(&staging), " again");
+        assert_restores_beside(&bucket, "old real too", "old test again");
+    }
+}
+
+/// Deletes what a release without records does not write, and returns the marker with which it notes the newest run's host.
+fn remove_record(bucket: &Bucket) -> PathBuf {
+    let points = bucket.folder.join("points");
+    let entries = fs::read_dir(&points).expect("listed");
+    let names = Vec::from_iter(entries.map(|entry| entry.expect("listed").file_name().to_string_lossy().into_owned()));
+    let record = names.iter().find(|name| name.starts_with("owner-")).expect("a record");
+    for name in names.iter().filter(|name| *name == record || name.contains("-directory-")) {
+        fs::remove_file(points.join(name)).expect("removed");
+    }
+    let host = record.rsplit('-').next().expect("a host");
+    let manifests = names.iter().filter(|name| name.ends_with("-complete"));
+    let newest = manifests.max_by_key(|name| name.split('-').nth(3)).expect("a point");
+    let [restores, nonce, after, began_ms, ..] = Vec::from_iter(newest.split('-'))[..] else { panic!("{newest}") };
+    bucket.folder.join(format!("{restores}-{nonce}/hosts/{after}-{began_ms}-{host}"))
+}
+
+fn write_marker(path: &Path) {
+    fs::create_dir_all(path.parent().expect("a parent")).expect("created");
+    fs::write(path, [0]).expect("written");
+}
+
+/// The stopped servers of [`with_older_copy`], after the copy has added "test" with a release without records.
+fn with_unrecorded_copy(bucket: &Bucket) -> [Server; 2] {
+    let [production, mut staging] = with_older_copy(bucket);
+    let production_marker = remove_record(bucket);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+    write_marker(&remove_record(bucket));
+    write_marker(&production_marker);
+    [production, staging]
+}
+
+/// Regression: the original recorded the copy as the owner and itself as a second writer.
+#[test]
+fn upgraded_original_replaces_a_copy_that_ran_last() {
+    for start in [Server::restart, deploy] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [mut production, _] = with_unrecorded_copy(&bucket);
+        start(&mut production);
+        append_and_wait(&base(&production), " too");
+        assert_eq!(restore(&bucket).1, "old real too");
+        wait_until_shared(&production, false);
+    }
+}
+
+#[test]
+fn upgraded_original_replaces_an_upgraded_copy_unless_that_took_over() {
+    for (takes_over, expected) in [(false, "old real too"), (true, "old test again")] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [mut production, mut staging] = with_unrecorded_copy(&bucket);
+        staging.restart();
+        append_and_wait(&base(&staging), " again");
+        if takes_over {
+            highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
+        }
+        staging.terminate();
+        production.restart();
+        append_and_wait(&base(&production), " too");
+        assert_eq!(restore(&bucket).1, expected);
+    }
+}
+
+/// Regression: the copy recorded itself as the first owner, and the original became a second writer.
+#[test]
+fn copy_that_is_upgraded_first_does_not_become_the_owner() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
+    write_marker(&remove_record(&bucket));
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    assert_restores_beside(&bucket, "old real", "old test");
+    production.restart();
+    append_and_wait(&base(&production), " too");
+    assert_restores_beside(&bucket, "old real too", "old test");
+}

@@ -1,0 +1,161 @@
+//! Compares the bucket with what a run takes to be there: its own objects, and the points of other servers.
+
+use super::{Rounds, Usage, is_damaged};
+use crate::offsite::bucket::POINTS;
+use crate::offsite::error::Error;
+use crate::offsite::manifest::{PackId, Range};
+use crate::offsite::point::Point;
+use crate::offsite::source::Source;
+use crate::offsite::{branch, line, ownership};
+use highwater_cluster::PartitionId;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// How long a round trusts a listing to show that the packs exist. Far below the day for which unused ones stay.
+const AUDIT_MS: u64 = 480_000;
+/// The same while there are no rounds.
+const IDLE_AUDIT_MS: u64 = 3_000_000;
+/// How often rounds, and an idle server, look for another server's points.
+const RIVAL_CHECK_MS: u64 = 40_000;
+/// What [`Source::term`] returns outside a cluster.
+const SINGLE_SERVER_TERM: u64 = 0;
+
+impl Rounds {
+    /// Looks for the newest manifest, and for those of other servers.
+    pub fn audit_points(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        let mut listing = self.bucket.listing()?;
+        if ownership::adopt(&self.bucket, &listing, self.run.writer(), source)? {
+            listing = self.bucket.listing()?;
+        }
+        let is_cluster = !source.peer_addresses().is_empty();
+        let mut markers = ownership::corrections(&listing, &self.run, self.point, is_cluster);
+        let directory = source.directory().map(|directory| line::directory_marker(self.run.writer(), directory));
+        markers.extend(directory.filter(|marker| !listing.has_marker(marker)));
+        let branched = branch::marker(&self.run);
+        if !listing.has_marker(&branched) && !markers.contains(&branched) && self.has_clone(&listing.points, source) {
+            markers.push(branched);
+        }
+        if !markers.is_empty() {
+            self.bucket.put_markers(POINTS, markers)?;
+            listing = self.bucket.listing()?;
+        }
+        let is_listed = |own: Point| {
+            listing
+                .points
+                .iter()
+                .any(|point| Point { record: own.record, is_branched: own.is_branched, ..*point } == own)
+        };
+        self.is_manifest_lost |= self.point.is_some_and(|own| !is_listed(own));
+        self.is_shared = ownership::is_shared(&listing, self.run.writer());
+        self.rivals_checked_at = source.monotonic();
+        Ok(())
+    }
+
+    /// Whether a later run has written to the line, although this node is still its cluster's uploader.
+    fn has_clone(&self, points: &[Point], source: &mut dyn Source) -> bool {
+        let is_later = |point: &Point| point.is_in_line_of(&self.run) && point.run > self.run;
+        if !self.has_written() || !points.iter().any(is_later) {
+            return false;
+        }
+        // A deposed leader may not have heard of its successor, but a position is confirmed by a majority.
+        self.term == SINGLE_SERVER_TERM
+            || source.position(PartitionId::Control).is_ok_and(|now| now.origin.term == self.term)
+    }
+
+    /// Looks between rounds for a server that has ended this line. That server learns from it that this one still runs.
+    pub fn watch_line(&mut self, source: &mut dyn Source) {
+        let now = source.monotonic();
+        if now < self.rivals_checked_at + RIVAL_CHECK_MS {
+            return;
+        }
+        self.rivals_checked_at = now;
+        // No write is waiting. The next round or audit reports a failure that lasts.
+        if let Err(error) = self.audit_points(source) {
+            tracing::debug!(event = "offsite_round_failed", %error, "cannot list the restore points");
+        }
+    }
+
+    /// Compares the bucket with what this run takes to be there. The next round replaces what is missing or truncated.
+    pub fn audit(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        let began = source.monotonic();
+        self.bucket.claim(&self.manifest.cluster_id, &mut || source.draw())?;
+        self.audit_points(source)?;
+        let packs = self.bucket.packs(self.run.history)?;
+        let tag_bytes = self.bucket.cipher.tag_bytes() as u64;
+        let is_cut = |range: &&Range| packs.get(&range.pack).is_some_and(|bytes| *bytes < range.end() + tag_bytes);
+        let mut lost = BTreeSet::from_iter(self.ranges().filter(is_cut).map(|range| range.pack));
+        // A failed upload may have left part of a pack.
+        let is_lost = |pack: &PackId| self.packer.lost.contains(pack) || !packs.contains_key(pack);
+        lost.extend(self.packs_in_use().into_iter().filter(is_lost));
+        let found = lost.difference(&self.packer.lost).count();
+        if found > 0 {
+            tracing::warn!(
+                event = "offsite_damaged",
+                packs = found,
+                "objects are missing or truncated; uploading the data again. Older restore points may stay damaged"
+            );
+        }
+        self.packer.lost = lost;
+        if self.has_written() {
+            self.packer.sparse = self.sparse_packs(&packs);
+        }
+        self.audited_at = Some(began);
+        Ok(())
+    }
+
+    /// Whether the bucket should be audited although nothing has changed.
+    pub fn is_audit_overdue(&self, now: u64) -> bool {
+        self.audited_at.is_none_or(|at| now >= at + IDLE_AUDIT_MS)
+    }
+
+    /// Reads back what is in use of a pack, and returns the bytes read. The next round replaces a corrupt one.
+    pub fn verify_pack(&mut self, pack: PackId) -> Result<u64, Error> {
+        let mut ranges = Vec::from_iter(self.ranges().filter(|range| range.pack == pack).copied());
+        ranges.sort_by_key(|range| range.offset);
+        let (Some(first), Some(last)) = (ranges.first(), ranges.last()) else { return Ok(0) };
+        let is_known_lost = self.packer.lost.contains(&pack);
+        if !is_known_lost
+            && is_damaged(self.bucket.download(self.run.history, &ranges, &mut |_, bytes| bytes.map(drop)))?
+        {
+            self.packer.lost.insert(pack);
+        }
+        Ok(u64::from(last.offset - first.offset + last.stored_bytes))
+    }
+
+    /// Reads back the newest manifest, after an audit. The next round replaces a corrupt one.
+    pub fn verify_manifest(&mut self) -> Result<(), Error> {
+        if let Some(point) = self.point.filter(|_| !self.is_manifest_lost) {
+            self.is_manifest_lost = is_damaged(self.bucket.manifest(&point).map(drop))?;
+        }
+        Ok(())
+    }
+
+    /// Large packs of which less than a quarter is used, up to one pack of used bytes.
+    fn sparse_packs(&self, sizes: &BTreeMap<PackId, u64>) -> BTreeSet<PackId> {
+        let mut used = Usage::new();
+        for (pack, bytes) in self.usage.values().flatten() {
+            *used.entry(*pack).or_default() += bytes;
+        }
+        let pack_bytes = self.sizes.pack_bytes as u64;
+        let mut moved_bytes = 0;
+        let mut sparse = BTreeSet::new();
+        for (pack, bytes) in used {
+            if moved_bytes < pack_bytes && sizes.get(&pack).is_some_and(|size| *size > (4 * bytes).max(pack_bytes / 16))
+            {
+                moved_bytes += bytes;
+                sparse.insert(pack);
+            }
+        }
+        sparse
+    }
+
+    pub(super) fn audit_if_due(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        let is_fresh = self.audited_at.is_some_and(|at| source.monotonic() < at + AUDIT_MS);
+        if !is_fresh {
+            self.audit(source)
+        } else if source.monotonic() >= self.rivals_checked_at + RIVAL_CHECK_MS {
+            self.audit_points(source)
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -46,11 +46,15 @@ pub fn run(mut arguments: BackupArguments, server: &str) -> Result<()> {
     {
         let files = if Path::new(from).is_dir() { " --files" } else { "" };
         let path = quoted(from);
-        let from = path.clone() + &crate::db::held_push::last_exclusions(from.as_ref());
+        let (key, caution) = match &arguments.key.offsite_key_file {
+            Some(file) => (format!(" --key-file={}", quoted(file.display())), ""),
+            None => (String::new(), " Nothing is encrypted unless you add --key-file."),
+        };
+        let from = path.clone() + &key + &crate::db::held_push::last_exclusions(from.as_ref());
         let to = if offsite::is_url(to) { quoted(to) } else { "URL".to_owned() };
         return Err(usage_error(format!(
             "this backs up a Highwater server. To store {path} once, run `highwater protect{files} {to} {from} -- true`, \
-             and to keep it stored, put your program in place of `true`. A stopped server's directory needs --data"
+             and to keep it stored, put your program in place of `true`.{caution} A stopped server's directory needs --data"
         )));
     }
     let Some(to) = arguments.url_and_directory.last_mut().filter(|to| offsite::is_url(to)) else {

@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 const LINE_INTERVAL: Duration = Duration::from_secs(5);
 /// Over a shorter time, a rate would be that of buffers.
 const RATE_TIME_MIN: Duration = Duration::from_secs(2);
+/// Fewer bytes are only the small requests beside uploads that lie in buffers.
+const LINK_BYTES_MIN: u64 = 128 << 10;
 
 /// Databases and files upload at the same time, each on a line of its own.
 static BARS: LazyLock<MultiProgress> = LazyLock::new(MultiProgress::new);
@@ -88,7 +90,8 @@ fn describe_pace(first: Sample, steady: Option<Sample>, now: Sample, total: u64)
         (time >= RATE_TIME_MIN && bytes > 0).then(|| HumanBytes((bytes as f64 / time.as_secs_f64()) as u64))
     };
     let done = now.done - first.done;
-    let of_link = steady.and_then(|steady| rate(now.sent? - steady.sent?, steady));
+    let of_link = steady
+        .and_then(|steady| rate(Some(now.sent? - steady.sent?).filter(|bytes| *bytes >= LINK_BYTES_MIN)?, steady));
     let rate = match (of_link, rate(done, first)) {
         (Some(rate), _) => format!("{rate}/s on the link"),
         (None, Some(rate)) if now.sent.is_some() => format!("{rate}/s before compression"),

@@ -17,6 +17,9 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
     if readings::of(pattern, directory).is_empty() {
         warn_of_leading_star(pattern, patterns);
     }
+    if [pattern, pattern.trim_start_matches('/')].iter().all(|it| readings::of(it, directory).is_empty()) {
+        warn_of_other_root(pattern, patterns, directory);
+    }
     if let Some(path) = coverage::missed_by_bytes(pattern, patterns, directory) {
         let advice = flag(&format!("/{}", glob::escape(&path.to_string_lossy())));
         log!(
@@ -30,6 +33,27 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
             "warning: {} brings no path back from a plain pattern, or from a folder that is left out. Instead, that name is \
              uploaded from any folder in which only ** or the directory's own path would leave it out",
             flag(pattern)
+        );
+    }
+}
+
+/// A path from another machine or a container leads into no folder here. Its file may not exist yet.
+fn warn_of_other_root(pattern: &str, patterns: &[String], directory: &Path) {
+    let names = Vec::from_iter(pattern.split('/').filter(|name| !["", "."].contains(name)));
+    let [first, _, ..] = names[..] else { return };
+    if first.contains(glob::WILDCARDS) || first.starts_with('!') || directory.join(first).symlink_metadata().is_ok() {
+        return;
+    }
+    let is_inside = |start: &usize| {
+        names[*start] != ".." && (directory.ends_with(names[start - 1]) || directory.join(names[*start]).exists())
+    };
+    let rest = (1..names.len()).find(is_inside).map(|start| names[start..].join("/"));
+    if let Some(rest) = rest.filter(|rest| !is_excluded(patterns, rest.as_ref())) {
+        log!(
+            "warning: {} is read from inside {}, which has no folder {first}. To leave out {rest}, add `{}`",
+            flag(pattern),
+            directory.display(),
+            flag(&format!("/{rest}"))
         );
     }
 }

@@ -42,7 +42,7 @@ pub(super) fn of_directory(databases: &[Arc<Database>], files: Option<&Opening>,
     match (is_empty, parts.is_empty()) {
         (true, true) => format!("found no database here or at {url}, and starts empty. {IF_UNEXPECTED}"),
         (true, false) => format!(
-            "{}. That URL held nothing, and there is no database here, so the program starts empty. {IF_UNEXPECTED}",
+            "{}. That URL held nothing, and there is no database here, so any database starts empty. {IF_UNEXPECTED}",
             parts.join(", ")
         ),
         (false, true) => format!("continued at {url}"),

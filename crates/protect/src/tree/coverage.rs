@@ -1,6 +1,7 @@
 //! Tries a pattern of `--exclude` on the paths that exist, so that a start can name one that has no effect.
 
 use super::exclude::{Exclusions, is_excluded};
+use super::glob::WILDCARDS;
 use super::readings;
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
@@ -32,6 +33,11 @@ fn with_readings(pattern: &str, directory: &Path) -> Exclusions {
 /// `false` if the directory is too large to tell.
 pub(crate) fn matches_nothing(pattern: &str, directory: &Path) -> bool {
     let exclusions = with_readings(pattern, directory);
+    let plain = pattern.trim_start_matches("./").trim_end_matches('/');
+    if plain.contains('/') && !plain.contains(WILDCARDS) && !plain.contains('\\') {
+        let mut named = exclusions.readings.keys().map(String::as_str).chain([plain.trim_start_matches('/')]);
+        return named.all(|path| path.starts_with("..") || directory.join(path).symlink_metadata().is_err());
+    }
     let searched =
         paths(directory).try_fold(0, |count, path| (!exclusions.matches(directory, &path)).then_some(count + 1));
     searched.is_some_and(|count| count < PATHS_MAX)

@@ -168,3 +168,13 @@ fn deleting_a_database_does_not_shorten_the_history_of_the_files() {
     place.run("protect --retention 3d URL data/ -- true").ok();
     assert_eq!(days(), Some(3));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_advice_for_a_backup_of_a_directory_keeps_its_key() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/.env", "secret");
+    write(&place, "key", "0123456789abcdef".repeat(4));
+    place.follow(place.run("backup data/ URL --offsite-key-file key").fails(2, &[]), "protect").ok();
+    place.run("ls URL").fails(2, &["encrypted"]);
+}

@@ -207,6 +207,7 @@ fn a_pattern_that_misses_its_secret_or_was_dropped_is_named() {
         ("data/current/.env", "`--exclude /releases/1/.env`"),
         ("?.key", "misses é.key"),
         ("/data/.env", "`--exclude data/.env`"),
+        ("/app/site/.env", "To leave out .env"),
         (".emv", "nothing matches --exclude .emv yet"),
         (".env", "the last run had --exclude .emv"),
     ] {

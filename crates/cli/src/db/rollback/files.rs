@@ -3,7 +3,8 @@
 use crate::db::failure::failure;
 use crate::db::files::open;
 use crate::db::subject::Subject;
-use anyhow::Result;
+use crate::db::times;
+use anyhow::{Context as _, Result};
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_protect::files::{Stored, Takeover};
@@ -26,11 +27,29 @@ impl Files {
             eprintln!("highwater: warning: the other files were not protected at that time, so they stay as they are");
             return Ok(None);
         };
+        current
+            .check_way_back(&past)
+            .map_err(failure)
+            .context("the files cannot go back to that time, so nothing was changed")?;
         Ok(Some(Self { current, past, databases_at: Millis(time_ms) }))
     }
 
     pub fn count_changes(&self, created_later: &[&str]) -> usize {
         self.current.count_changes(&self.past, created_later)
+    }
+
+    /// Such a state pairs older files with later rows.
+    pub fn warn_if_incomplete(&self) {
+        let past = self.past.contents();
+        for name in past.pending.iter().chain(past.incomplete.keys().filter(|name| !past.pending.contains(name))) {
+            eprintln!(
+                "highwater: warning: the contents that {name} had at that time are not stored, so it gets another version, \
+                 or none"
+            );
+        }
+        if let Some(time) = times::show(past.whole_time_ms.map(Millis)) {
+            eprintln!("highwater: warning: the last whole state before that is at {time}");
+        }
     }
 
     pub fn fence(&self) -> Result<Takeover> {

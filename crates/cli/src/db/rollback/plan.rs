@@ -127,7 +127,8 @@ impl<'a> Plan<'a> {
                 explain_jobs(rollback);
             }
         }
-        if self.files.is_some() {
+        if let Some(files) = &self.files {
+            files.warn_if_incomplete();
             eprintln!(
                 "  {} will be written, deleted or brought back",
                 counted(self.count_file_changes(), "other path")

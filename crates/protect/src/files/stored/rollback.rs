@@ -7,6 +7,7 @@ use crate::files::entry::Kind;
 use crate::files::name::Name;
 use crate::files::store::writer::Writer;
 use crate::files::system::{now_ms, random};
+use crate::tree::names;
 use highwater_sqlite::capture::Retention;
 use std::collections::BTreeSet;
 
@@ -42,6 +43,23 @@ impl Stored {
     #[must_use]
     pub fn count_changes(&self, past: &Self, created_later: &[&str]) -> usize {
         self.changes_back_to(past, created_later).len()
+    }
+
+    /// Reads the chunks that a rollback to `past` would bring back, because its next start needs every one of them.
+    pub fn check_way_back(&self, past: &Self) -> Result<(), Error> {
+        let mut returning = past.with_catalog(past.catalog.clone());
+        returning
+            .catalog
+            .entries
+            .retain(|name, entry| self.catalog.entries.get(name).map(|it| &it.content) != Some(&entry.content));
+        let damaged = returning.find_damaged("reading files", |chunk| past.store.contents(&chunk).map(drop))?;
+        if damaged.is_empty() {
+            return Ok(());
+        }
+        Err(past.store.damaged(format!(
+            "the earlier versions of {} are damaged. Choose another time, or restore what is intact into a new directory",
+            names(&damaged)
+        )))
     }
 
     /// Fences the writer.

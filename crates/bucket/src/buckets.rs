@@ -211,7 +211,7 @@ impl Buckets {
             .run(PROGRESS_TIMEOUT, None, async |log| Ok(litestream::has_replica(log.objects, log.prefix).await?))
     }
 
-    /// Lets a stream that has [lost its root](Error::RootMissing) be created again, and returns whether it had. It
+    /// Lets a stream that has a lost or corrupt root be created again, and returns whether it had. It
     /// deletes nothing.
     /// # Errors
     /// A request failed, or the root cannot be read.
@@ -219,6 +219,12 @@ impl Buckets {
         let stream = self.stream(url)?;
         stream.require_conditions(PROGRESS_TIMEOUT)?;
         stream.run(PROGRESS_TIMEOUT, None, async |log| log.abandon_if_root_is_lost().await)
+    }
+
+    /// Whether this process has met a missing or corrupt object of the stream, even if a restore got around that.
+    #[must_use]
+    pub fn has_met_damage(&self, url: &str) -> bool {
+        self.stream(url).is_ok_and(|stream| stream.has_met_damage.load(std::sync::atomic::Ordering::Relaxed))
     }
 
     /// The size of a stream's objects.

@@ -35,7 +35,7 @@ pub enum Error {
     #[error("the stream exists, with the content type {0}")]
     OtherType(String),
     /// The stream takes no more writes.
-    #[error("the stream is closed to writes, because its database has moved")]
+    #[error("the stream is closed to writes, because its database has moved. If that move was interrupted, repeat it")]
     Closed,
     /// Another writer owns the stream, under this epoch.
     #[error("another writer owns the stream, under epoch {0}")]
@@ -64,13 +64,14 @@ pub enum Error {
     /// The root is missing, but the stream's other objects are there.
     #[error(
         "the object root is missing, but other objects of the database are there. Restore it at the provider. If that \
-         is impossible, start once with --adopt on a machine that has an intact file, which uploads that file and gives \
-         up the history"
+         is impossible, start once with --adopt on the machine that wrote last, which uploads what that has and gives \
+         up the history. Any other copy needs a new URL"
     )]
     RootMissing,
     /// The root fails its checksum.
     #[error(
-        "the object root is corrupt. Restore it at the provider, or protect the local file under a new URL with --adopt"
+        "the object root is corrupt. Restore it at the provider. If that is impossible, start once with --adopt on the \
+         machine that wrote last, which uploads what that has and gives up the history. Any other copy needs a new URL"
     )]
     RootCorrupt,
     /// An object that the stream needs does not exist.

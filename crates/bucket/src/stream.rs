@@ -7,6 +7,7 @@ use crate::protocol::{KeepLimits, Log, Memory, PackLimits};
 use crate::recent::RecentHead;
 use highwater_base::{Backoff, Incarnation, Lock as _};
 use highwater_objects::Fault;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -54,12 +55,14 @@ pub(crate) struct Stream {
     /// Held during an audit.
     audit: Mutex<Option<Audit>>,
     last_warning: Mutex<String>,
+    /// A request of this process has met a missing or corrupt object.
+    pub has_met_damage: AtomicBool,
 }
 
 impl Stream {
     pub fn new(url: &str, connection: Arc<Connection>, prefix: String) -> Self {
-        let (memory, recent, schedule, audit, last_warning) = Default::default();
-        Self { url: url.to_owned(), connection, prefix, memory, recent, schedule, audit, last_warning }
+        let (memory, recent, schedule, audit, last_warning, has_met_damage) = Default::default();
+        Self { url: url.to_owned(), connection, prefix, memory, recent, schedule, audit, last_warning, has_met_damage }
     }
 
     /// Blocks until an operation of the protocol has ended.
@@ -72,6 +75,7 @@ impl Stream {
         let result = self.run_quietly(timeout, incarnation, operation);
         // Callers get an error code for damage, and say what it costs. Only this names the object.
         if let Some(error) = result.as_ref().err().filter(|error| error.is_damage()) {
+            self.has_met_damage.store(true, Ordering::Relaxed);
             self.warn(format!("{}: {error}", self.url));
         }
         result

@@ -5,7 +5,7 @@
 use crate::error::{Error, Result};
 use crate::names::stream_url;
 use crate::ownership::{record_at, urls_above};
-use highwater_client::code::Code;
+use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::CatalogStream;
 use highwater_sqlite::capture::{Condition, Findings, Options, WriterRecord, key_flag, quoted};
 use std::path::Path;
@@ -20,6 +20,20 @@ pub const FILES: &str = "";
 pub fn read(url: &str, options: &Options) -> std::result::Result<WriterRecord, Error> {
     let read = record_at(url, options).and_then(|stream| Ok(stream.read()?));
     read.or_else(|error| if error.is_outage() { Err(error) } else { Ok(WriterRecord::default()) })
+}
+
+/// Says so if `record` is empty only because of damage.
+pub fn warn_if_damaged(url: &str, record: &WriterRecord, options: &Options) {
+    if *record != WriterRecord::default() {
+        return;
+    }
+    let is_damaged = record_at(url, options).and_then(|stream| Ok(stream.is_damaged()?));
+    if is_damaged.unwrap_or_else(|error| error.kind() == Code::Rejected) {
+        log!(
+            "warning: the record of {url} is damaged, so nothing shows a lost database, or an interrupted rollback or move. \
+             Repeat any such command. `protect` writes a new record, and needs no flag for that"
+        );
+    }
 }
 
 /// Says that a member is lost, and what can be done.

@@ -1,5 +1,6 @@
 //! Keeps the members in a directory's record current during a run, and acts on what commands have added to it.
 
+use crate::error::Result;
 use crate::files::{Running, request_repair};
 use crate::inventory::DirectoryRecord;
 use crate::member::Registry;
@@ -23,11 +24,13 @@ pub(crate) struct Roster {
     recorded: BTreeSet<String>,
     /// `None` until the first turn, which finds a rollback that has begun during the start.
     read_at: Option<Instant>,
+    /// The last record that was read whole.
+    intact: Option<WriterRecord>,
 }
 
 impl Roster {
     pub fn new(ownership: Arc<Ownership>, registry: Arc<Registry>, recorded: BTreeSet<String>) -> Self {
-        Self { ownership, registry, recorded, read_at: None }
+        Self { ownership, registry, recorded, read_at: None, intact: None }
     }
 
     pub fn is_read_due(&self) -> bool {
@@ -51,7 +54,7 @@ impl Roster {
                 record.members = &(&record.members | &(&members - &self.recorded)) - &(&self.recorded - &members);
             }
         });
-        match updated {
+        match updated.and_then(|record| self.repair(record, &members)) {
             Err(error) if error.is_outage() => return,
             // A key may allow only the databases' own streams.
             Err(_) => {}
@@ -61,8 +64,31 @@ impl Roster {
         self.read_at = Some(Instant::now());
     }
 
+    /// Writes a damaged record again. One that was deleted stays so.
+    fn repair(&self, record: WriterRecord, members: &BTreeSet<String>) -> Result<WriterRecord> {
+        let Some(intact) = &self.intact else { return Ok(record) };
+        if record.host.is_some() || !self.ownership.has_record()? {
+            return Ok(record);
+        }
+        self.ownership.update_record(Duration::ZERO, |record| {
+            if record.host.is_none() {
+                // A command may have added these since the damage.
+                let added = std::mem::replace(record, intact.clone());
+                record.damage = added.damage;
+                record.rollback = added.rollback.or(record.rollback.take());
+                record.deployment = added.deployment.or(record.deployment.take());
+                record.renamed.extend(added.renamed);
+                record.deleted.extend(added.deleted);
+                record.members = &(&intact.members - &self.recorded) | members;
+            }
+        })
+    }
+
     /// Acts on a record that has just been read.
-    pub fn follow(&self, record: &WriterRecord, files: Option<&Running>) {
+    pub fn follow(&mut self, record: &WriterRecord, files: Option<&Running>) {
+        if record.host.is_some() {
+            self.intact = Some(record.clone());
+        }
         let condition = record::condition(&self.ownership.url, record);
         let before = std::mem::replace(&mut *self.registry.whole_condition.locked(), condition.clone());
         if before != condition {

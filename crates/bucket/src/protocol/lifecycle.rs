@@ -102,17 +102,20 @@ impl Log<'_> {
         if root.state == State::Deleted { Err(Error::NotFound) } else { Ok(()) }
     }
 
-    /// If the root is lost, marks the stream as deleted, so that it can be created again. Its objects stay.
+    /// If the root is lost or corrupt, marks the stream as deleted, so that it can be created again. Its objects stay.
     pub async fn abandon_if_root_is_lost(&self) -> Result<bool> {
         let mut was_lost = false;
         for _ in 0..ATTEMPTS_MAX {
             match self.find_root().await {
                 Err(Error::RootMissing) => was_lost = true,
+                // Without objects beside it, the file is not ours.
+                Err(Error::RootCorrupt) if self.count_incarnations().await? > 0 => was_lost = true,
                 found => return Ok(found?.is_some_and(|stored| was_lost && stored.root.state == State::Deleted)),
             }
+            let Some(condition) = self.condition_of_repair().await? else { continue };
             // A new incarnation has no objects for the next creation to purge.
             let incarnation = Incarnation::issue(&mut SplitMix::new((self.random)()));
-            self.put_root(&Root { state: State::Deleted, ..Root::new(incarnation, "", 0) }, Condition::Absent).await?;
+            self.put_root(&Root { state: State::Deleted, ..Root::new(incarnation, "", 0) }, condition).await?;
         }
         Err(Error::Contended)
     }

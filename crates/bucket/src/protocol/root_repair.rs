@@ -26,18 +26,13 @@ impl Log<'_> {
     /// It changes nothing if there is any doubt.
     pub(super) async fn repair_root(&self) -> Result<()> {
         let Some((root, _)) = self.memory().repairable() else { return Ok(()) };
-        let condition = match self.objects.get(&join(self.prefix, ROOT)).await? {
-            None => Condition::Absent,
-            Some(object) if self.open_root(&object.bytes) == Err(Error::RootCorrupt) => {
-                self.form.condition(&object.version)
-            }
-            Some(_) => return Ok(()),
-        };
+        let Some(condition) = self.condition_of_repair().await? else { return Ok(()) };
         // In the order in which a later writer's bytes move, so that one of the listings has them.
         let is_current = self.has_own_tail(&root).await?
             && self.has_known_packs(&root).await?
             && self.has_known_snapshot(&root).await?
-            && self.has_one_incarnation().await?;
+            // The lost root may otherwise be that of a stream which has replaced this one.
+&& self.count_incarnations().await? == 1;
         if is_current {
             self.put_root(&root, condition).await?;
         }
@@ -69,8 +64,15 @@ impl Log<'_> {
         Ok(!has_later && root.snapshot.as_ref().is_none_or(|published| names.contains(&published.name)))
     }
 
-    /// The lost root may otherwise be that of a stream which has replaced this one.
-    async fn has_one_incarnation(&self) -> Result<bool> {
-        Ok(self.objects.folders(self.prefix).await?.iter().filter(|folder| is_incarnation(folder)).count() == 1)
+    pub(super) async fn count_incarnations(&self) -> Result<usize> {
+        Ok(self.objects.folders(self.prefix).await?.iter().filter(|folder| is_incarnation(folder)).count())
+    }
+
+    /// The condition that replaces only a root which is still lost or corrupt. `None` if it is neither.
+    pub(super) async fn condition_of_repair(&self) -> Result<Option<Condition>> {
+        let Some(object) = self.objects.get(&join(self.prefix, ROOT)).await? else {
+            return Ok(Some(Condition::Absent));
+        };
+        Ok((self.open_root(&object.bytes) == Err(Error::RootCorrupt)).then(|| self.form.condition(&object.version)))
     }
 }

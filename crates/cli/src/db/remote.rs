@@ -156,6 +156,7 @@ pub(super) fn verify(subject: &Subject, nodes: Option<&Nodes>, json: bool) -> Re
     let database = |member: &Member, page: &mut Page| {
         let Restored { lsn, pages, .. } =
             Download::new(&member.url, RestoreMode::Detached, scratch.path(), nodes)?.restored;
+        whole::hand_over_avoided(&member.url, nodes);
         if page.is_json {
             return page.set(&json!({ "url": member.url, "commit": lsn, "pages": pages }));
         }

@@ -23,9 +23,19 @@ const SETTLING_TIME: Duration = Duration::from_secs(3);
 
 /// The verdict is "not protected" from here until the repair.
 fn request_repair(file: &Path, error: &impl Coded) {
-    if !matches!(error.kind(), Code::Damaged | Code::ServerLostData) {
-        return;
+    if matches!(error.kind(), Code::Damaged | Code::ServerLostData) {
+        ask_writer(file);
     }
+}
+
+/// The older history that stood in for a damaged snapshot will expire.
+fn repair_avoided_damage(file: &Path, url: &str, nodes: Option<&Nodes>) {
+    if super::holder::of(url, nodes).has_met_damage() {
+        ask_writer(file);
+    }
+}
+
+fn ask_writer(file: &Path) {
     match snapshot::request_repair(&*disk(), &captured::bound(file)) {
         Ok(()) => eprintln!("highwater: the writer of {} repairs its stream, now or at its next start", file.display()),
         Err(error) => {
@@ -56,6 +66,7 @@ fn verify_busy(file: &Path, url: &str, nodes: Option<&Nodes>, page: &mut Page) -
         request_repair(file, &error);
         return Err(exit::of(error));
     }
+    repair_avoided_damage(file, url, nodes);
     // Only a healthy capture vouches for the file.
     if let Some(reason) = after.unprotected_reason {
         return Err(exit::coded(
@@ -84,6 +95,7 @@ fn compare(file: &Path, url: &str, nodes: Option<&Nodes>) -> Result<Option<(Veri
         return Ok(None);
     }
     let found = verified.inspect_err(|error| request_repair(file, error)).map_err(exit::of)?;
+    repair_avoided_damage(file, url, nodes);
     if found.different > 0 || !captured::is_captured(file) {
         return Ok(Some((found, Vec::new())));
     }

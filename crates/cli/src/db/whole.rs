@@ -2,7 +2,7 @@
 
 use super::failure::failure;
 use super::files::options;
-use super::list;
+use super::{holder, list};
 use anyhow::Result;
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded};
@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 pub(super) fn check(url: &str, stored: &BTreeSet<String>, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
     let url = url.trim_end_matches('/');
     let record = record::read(url, &options(nodes)).map_err(failure)?;
+    record::warn_if_damaged(url, &record, &options(nodes));
     let rollback = record::unfinished_rollback(url, &record).map(|condition| condition.message);
     for text in rollback.into_iter().chain(record::unfinished_move(url, &record)) {
         eprintln!("highwater: warning: {text}");
@@ -40,9 +41,21 @@ pub(super) fn unlisted_members(url: &str, record: &WriterRecord, nodes: Option<&
 
 /// Hands a failed read of a database's latest state to its directory's writer, if damage was the cause.
 pub(super) fn hand_over(url: &str, error: &impl Coded, nodes: Option<&Nodes>) {
-    if error.kind() == Code::Damaged
-        && let Some((directory, member)) = record::directory_of(url, &options(nodes))
-    {
+    if error.kind() == Code::Damaged {
+        report_damage(url, nodes);
+    }
+}
+
+/// After a read that has succeeded. The older history that stood in for a damaged snapshot will expire.
+pub(super) fn hand_over_avoided(url: &str, nodes: Option<&Nodes>) {
+    if holder::of(url, nodes).has_met_damage() {
+        eprintln!("highwater: warning: a snapshot of {url} is damaged, and older history was read instead");
+        report_damage(url, nodes);
+    }
+}
+
+fn report_damage(url: &str, nodes: Option<&Nodes>) {
+    if let Some((directory, member)) = record::directory_of(url, &options(nodes)) {
         record::report_damaged_database(directory, &member, &options(nodes));
     }
 }

@@ -339,6 +339,11 @@ impl Ownership {
         self.read(&mut self.state.locked(), &record_at(&self.url, &self.options)?)
     }
 
+    /// Whether the URL has a record, even a damaged one.
+    pub fn has_record(&self) -> Result<bool> {
+        Ok(self.quick_stream()?.exists()?)
+    }
+
     /// What the last start has recorded, which may be another machine's.
     pub fn last_record(&self) -> Option<WriterRecord> {
         self.quick_stream().ok()?.read().ok()

@@ -10,7 +10,7 @@ use crate::member::{Database, Directory};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
-use crate::record::{FILES, describe_loss};
+use crate::record::{FILES, describe_loss, warn_if_damaged};
 use crate::roster::Roster;
 use crate::tree::Tree;
 use crate::tree::classify::{CAPTURE_SUFFIX, has_stream};
@@ -115,6 +115,9 @@ impl DirectoryStart<'_> {
         let is_listed = listed.is_some();
         let mut files = listed.unwrap_or_default();
         let record = self.check_ownership(is_listed, !files.is_empty())?;
+        if !self.stored.is_empty() {
+            warn_if_damaged(url, &record, &start.config.options);
+        }
         unfinished::refuse_during_move(url, &record, start.config)?;
         let mut record = unfinished::finish_rollback(start.catalog, &directory.ownership, record)?;
         let transfers = self.transfers(&record);
@@ -272,7 +275,14 @@ impl DirectoryStart<'_> {
         }
         // Only a directory that has the files may take the place of a catalog whose root is lost.
         if config.options.adopt && remembered.had_files_at(&ownership.url) {
-            self.start.catalog.abandon_remains(&ownership.url);
+            let is_abandoned = self.start.catalog.abandon_remains(&ownership.url);
+            if is_abandoned {
+                log!(
+                    "warning: no file could be restored from {}, so those here begin a new history. The earlier objects \
+                     stay, and count again if the provider restores their root",
+                    ownership.url
+                );
+            }
         }
         let opening =
             Opening::look(config, &ownership.url, disk, remembered, is_listed.then_some(self.tree.has_catalog))?;

@@ -115,6 +115,10 @@ impl Holder for InBucket<'_> {
         self.buckets.abandon_if_root_is_lost(self.url).unwrap_or(false)
     }
 
+    fn has_met_damage(&self) -> bool {
+        self.buckets.has_met_damage(self.url)
+    }
+
     fn finish_deletions(&self) -> Result<()> {
         self.buckets.finish_deletions(self.url).map_err(|error| failure(self.url, &error))
     }

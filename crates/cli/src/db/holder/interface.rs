@@ -58,6 +58,11 @@ pub(crate) trait Holder: Sync {
         false
     }
 
+    /// Whether this process has met damage, even if a restore got around it. A server finds and reports its own.
+    fn has_met_damage(&self) -> bool {
+        false
+    }
+
     /// Removes what deleted streams have left at and below the URL.
     fn finish_deletions(&self) -> Result<()> {
         Ok(())

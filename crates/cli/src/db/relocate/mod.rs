@@ -134,11 +134,17 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
              has undone. Start with an empty directory"
         );
     }
+    if !lost.is_empty() {
+        eprintln!(
+            "highwater: warning: the new URL lacks what the old one has lost. To keep that, start first on the machine that \
+             wrote last, with all its files and --adopt"
+        );
+    }
     if arguments.json {
         return output::json(&json!({ "databases": moved }));
     }
     println!(
-        "Start the application with the new URL, without its database files. If the machine that wrote last is the first to \
+        "Start the application with the new URL, after moving its files aside. If the machine that wrote last is the first to \
          start, it can keep them and add --adopt once, which replaces the moved database with its file. Each old stream keeps its history until `highwater db delete`"
     );
     Ok(())

@@ -39,6 +39,10 @@ impl LineStream {
         Ok(self.remote.find()?.filter(|found| found.head.content_type == self.content_type))
     }
 
+    pub fn has_lines(&self) -> Result<bool> {
+        Ok(self.find()?.is_some_and(|found| found.head.next > Offset(0)))
+    }
+
     pub fn last<T: DeserializeOwned>(&self) -> Result<Option<T>> {
         self.find()?.map_or(Ok(None), |found| self.last_before(&found.head))
     }

@@ -106,6 +106,20 @@ impl WriterStream {
         Ok(self.0.last()?.unwrap_or_default())
     }
 
+    /// Whether a record was written, and has not been deleted.
+    /// # Errors
+    /// The stream could not be read.
+    pub fn exists(&self) -> Result<bool, CaptureError> {
+        self.0.has_lines()
+    }
+
+    /// Whether the record reads as empty because its last line is lost or corrupt.
+    /// # Errors
+    /// The stream could not be read.
+    pub fn is_damaged(&self) -> Result<bool, CaptureError> {
+        Ok(self.exists()? && self.0.last::<WriterRecord>()?.is_none())
+    }
+
     /// Replaces the record.
     /// # Errors
     /// The record may not have been stored.

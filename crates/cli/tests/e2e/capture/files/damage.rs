@@ -96,6 +96,7 @@ fn check_repair(place: &Place, gated: Gated, may_cost: &[&str], must_cost: bool)
     place.run("db verify data");
     await_protection(place);
     assert_eq!(lacking(place, "URL"), [""; 0]);
+    assert!(!place.run("db verify URL/a.db").fails(0, &[]).contains("damaged"));
     confirm(&gated);
     place.run("protect URL new/ -- true").ok();
     assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
@@ -154,7 +155,7 @@ fn advice_for_a_lost_or_corrupt_root_loses_nothing() {
             gated.capture.stop();
             harm.apply(&place.path("replica/app").join(stream).join("root"));
             assert_eq!(lacking(&place, "URL"), cost);
-            let (advice, url) = if let Harm::Lose = harm { ("once with --adopt", "URL") } else { ("new URL", "URL-2") };
+            let (advice, url) = if let Harm::Cut = harm { ("new URL", "URL-2") } else { ("once with --adopt", "URL") };
             place.run("protect URL new/ -- true").fails(1, &[advice]);
             place.run(&format!("protect {url} data/ --files --adopt -- true")).ok();
             assert_eq!(lacking(&place, url), [""; 0]);
@@ -255,4 +256,42 @@ fn a_running_writer_puts_its_roots_back() {
         assert_eq!(lacking(&place, "URL"), [""; 0]);
     }
     await_protection(&place);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_rollback_to_a_damaged_version_leaves_the_program_running() {
+    let (place, gated) = running(Kind::Folder);
+    let (chunk, time) = (object(&place, "", "chunk"), humantime::format_rfc3339_millis(std::time::SystemTime::now()));
+    // The change must have a later time than that.
+    std::thread::sleep(std::time::Duration::from_millis(2));
+    write(&place, "data/first", "later");
+    confirm(&gated);
+    Harm::Flip.apply(&chunk);
+    place.run(&format!("db rollback URL --at {time} --yes")).fails(1, &["versions of first", "nothing was changed"]);
+    write(&place, "data/first", "last");
+    confirm(&gated);
+    assert_eq!(lacking(&place, "URL"), [""; 0]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_damaged_record_is_named_and_written_again() {
+    let (place, gated) = running(Kind::Folder);
+    for slot in object(&place, ".protect/writer", "log").parent().unwrap().read_dir().unwrap().flatten() {
+        Harm::Flip.apply(&slot.path());
+    }
+    // A new member has the writer read its record.
+    stock_write(&place.path("data/c.db"), CREATE);
+    confirm(&gated);
+    gated.capture.stop();
+    assert!(!place.run("db verify URL").fails(0, &[]).contains("is damaged"));
+    for root in [".protect/root", ".protect/writer/root"] {
+        Harm::Flip.apply(&place.path("replica/app").join(root));
+    }
+    place.run("db verify URL").fails(0, &["record of", "is damaged"]);
+    place.run("protect URL data/ -- true").ok();
+    fs::remove_dir_all(place.path("replica/app/b.db")).unwrap();
+    assert_eq!(lacking(&place, "URL"), ["b.db"]);
+    place.run("db move URL URL-2 --yes").fails(0, &["all its files and --adopt"]);
 }

@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Condvar, Mutex, OnceLock};
+use std::sync::{Arc, Condvar, Mutex, Once, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -44,6 +44,7 @@ pub(crate) struct Barrier {
     rounds: AtomicUsize,
     /// The last cut is stored, so the databases may send all that they have.
     pub is_lifted: AtomicBool,
+    move_warning: Once,
 }
 
 /// While it exists, each change starts a cut at once. A round's commits may follow files that came after its ticket.
@@ -70,6 +71,7 @@ impl Barrier {
             retention: Mutex::default(),
             rounds: AtomicUsize::new(0),
             is_lifted: AtomicBool::new(false),
+            move_warning: Once::new(),
         })
     }
 
@@ -79,7 +81,7 @@ impl Barrier {
         let time_ms = now_ms();
         let mut closed = BTreeSet::new();
         let open = |name: &Name| self.disk.open_after_append(name);
-        match watcher.read_events(|path| _ = closed.insert(path.to_owned())) {
+        match watcher.read_events(|path| _ = closed.insert(path.to_owned()), |old, new| self.warn_of_move(old, new)) {
             Ok(Some(paths)) => {
                 for path in paths {
                     let Some(name) = Name::within(&self.disk.root, &path) else { continue };
@@ -100,6 +102,19 @@ impl Barrier {
         inbox.events.has_new_members |= self.mounts.locked().find_change(&self.disk).is_some();
         inbox.mark_drained(time_ms);
         use_it(inbox)
+    }
+
+    /// It warns once, because a program may fill its cache that way.
+    fn warn_of_move(&self, old: &Path, new: &Path) {
+        let Disk { root, excluded, .. } = &self.disk;
+        let (Some(old), Some(new)) = (Name::within(root, old), Name::within(root, new)) else { return };
+        if !self.move_warning.is_completed() && excluded.matches(root, new.path()) && !self.disk.ignores(&old) {
+            self.move_warning.call_once(|| {
+                log!(
+                    "warning: {old} was moved to {new}, which --exclude leaves out. Each such move counts as a deletion"
+                );
+            });
+        }
     }
 
     pub fn watch(&self, folder: &Name) -> io::Result<()> {

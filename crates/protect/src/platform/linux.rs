@@ -166,15 +166,21 @@ impl Watcher {
 
     /// The paths that have changed since the last call. `None` if any may have.
     pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
-        self.read_events(|_| {})
+        self.read_events(|_| {}, |_, _| {})
     }
 
-    /// Like [`Self::changed`], and calls `on_close` for each file that a writer has closed.
-    pub(crate) fn read_events(&mut self, mut on_close: impl FnMut(&Path)) -> io::Result<Option<BTreeSet<PathBuf>>> {
+    /// Like [`Self::changed`], and calls `on_close` for each file that a writer has closed, and `on_move` with the
+    /// old and the new path of a rename.
+    pub(crate) fn read_events(
+        &mut self,
+        mut on_close: impl FnMut(&Path),
+        mut on_move: impl FnMut(&Path, &Path),
+    ) -> io::Result<Option<BTreeSet<PathBuf>>> {
         let mut buffer = [MaybeUninit::uninit(); 8 << 10];
         let mut reader = inotify::Reader::new(&self.events, &mut buffer);
         let mut changed = BTreeSet::new();
         let mut has_overflowed = false;
+        let mut last_move = None;
         loop {
             let event = match reader.next() {
                 Err(Errno::AGAIN) => return Ok((!has_overflowed).then_some(changed)),
@@ -190,6 +196,11 @@ impl Watcher {
                 let path = name.map_or_else(|| path.clone(), |name| path.join(name));
                 if event.events().contains(ReadFlags::CLOSE_WRITE) {
                     on_close(&path);
+                }
+                if event.events().contains(ReadFlags::MOVED_FROM) {
+                    last_move = Some((event.cookie(), path.clone()));
+                } else if let Some((_, old)) = last_move.take_if(|(cookie, _)| *cookie == event.cookie()) {
+                    on_move(&old, &path);
                 }
                 changed.insert(path);
             }

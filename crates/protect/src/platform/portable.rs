@@ -100,7 +100,11 @@ impl Watcher {
         Ok(None)
     }
 
-    pub(crate) fn read_events(&mut self, _on_close: impl FnMut(&Path)) -> io::Result<Option<BTreeSet<PathBuf>>> {
+    pub(crate) fn read_events(
+        &mut self,
+        _on_close: impl FnMut(&Path),
+        _on_move: impl FnMut(&Path, &Path),
+    ) -> io::Result<Option<BTreeSet<PathBuf>>> {
         Ok(None)
     }
 }

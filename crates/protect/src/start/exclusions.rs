@@ -1,7 +1,7 @@
 //! Decides what `--exclude` leaves out. A further reading of a pattern never ends the protection of a stored path.
 
 use super::outage::outlast;
-use super::pattern_warnings::{flag, warn_of_dropped, warn_of_lapsed, warn_of_mistakes, warn_of_plain_only};
+use super::pattern_warnings::{flag, warn_of_dropped, warn_of_mistakes, warn_of_plain_only};
 use crate::config::{Catalog, Config, Contact};
 use crate::error::Result;
 use crate::files::{PathKind, Remembered, Selector, Stored};
@@ -9,8 +9,9 @@ use crate::inventory::protected_roots;
 use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
 use crate::tree::exclude::{Exclusions, is_excluded, is_negated, with_folders};
 use crate::tree::files::OsFiles;
-use crate::tree::{Tree, glob, names, readings};
+use crate::tree::{Tree, coverage, glob, names, readings};
 use highwater_sqlite::capture::Options;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -27,15 +28,15 @@ pub(super) fn decide(
     warn_of_plain_only("--files-log", &config.files.logs, &config.path);
     warn_of_plain_only("--leave-alone", &config.left_alone, &config.path);
     let mut exclusions = Exclusions::plain(patterns);
-    let wanted = wanted_readings(patterns, &config.path);
-    warn_of_lapsed(patterns, &wanted, &config.path);
+    let mut wanted = wanted_readings(patterns, &config.path);
+    keep_lapsed(patterns, &mut wanted, &config.path);
     warn_of_dropped(patterns, &config.path);
     if wanted.is_empty() {
         return Ok(exclusions);
     }
     let stored = find_stored(config, catalog, &exclusions, contact)?;
     for (reading, pattern) in wanted {
-        if let Some(kept) = stored.spared_by(&reading, pattern, patterns) {
+        if let Some(kept) = stored.spared_by(&reading, &pattern, patterns, &config.path) {
             exclusions.readings.insert(reading, kept);
         }
     }
@@ -43,7 +44,7 @@ pub(super) fn decide(
 }
 
 /// Each with its pattern.
-fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<String, &'a str> {
+fn wanted_readings(patterns: &[String], directory: &Path) -> BTreeMap<String, String> {
     let mut wanted = BTreeMap::new();
     for pattern in patterns {
         warn_of_mistakes(pattern, patterns, directory);
@@ -56,25 +57,51 @@ fn wanted_readings<'a>(patterns: &'a [String], directory: &Path) -> BTreeMap<Str
                     directory.display()
                 );
             } else {
-                wanted.insert(reading, pattern.as_str());
+                wanted.insert(reading, pattern.clone());
             }
         }
     }
     wanted
 }
 
+/// A pattern that begins with the directory's own path must not stop matching if that directory gets another path.
+fn keep_lapsed(patterns: &[String], wanted: &mut BTreeMap<String, String>, directory: &Path) {
+    let Some(last) = Remembered::exclusions(directory) else { return };
+    if !last.plain.iter().all(|pattern| patterns.contains(pattern)) {
+        return;
+    }
+    for reading in last.readings.into_keys() {
+        if let Entry::Vacant(lapsed) = wanted.entry(reading) {
+            let pattern = format!("/{}", lapsed.key());
+            log!(
+                "warning: the same --exclude left out {pattern} in the last run, but no longer names it in {}. Only this \
+                 disk still leaves it out, so begin the pattern with the directory's new path",
+                directory.display()
+            );
+            lapsed.insert(pattern);
+        }
+    }
+}
+
 /// What is known of the stored paths.
 enum Known {
-    Listed(BTreeMap<PathBuf, PathKind>),
+    /// With what the last run here has left out.
+    Listed(BTreeMap<PathBuf, PathKind>, Exclusions),
     /// The URL cannot be read, and the last run here has used these.
     LastRun(Exclusions),
 }
 
 impl Known {
     /// What a reading of `pattern` must spare, or `None` if it cannot be used. It warns of either.
-    fn spared_by(&self, reading: &str, pattern: &str, patterns: &[String]) -> Option<BTreeSet<String>> {
-        let stored = match self {
-            Self::Listed(stored) => stored,
+    fn spared_by(
+        &self,
+        reading: &str,
+        pattern: &str,
+        patterns: &[String],
+        directory: &Path,
+    ) -> Option<BTreeSet<String>> {
+        let (stored, last) = match self {
+            Self::Listed(stored, last) => (stored, last),
             Self::LastRun(last) => {
                 let kept = last.readings.get(reading);
                 if kept.is_none_or(|kept| !kept.is_empty()) {
@@ -103,6 +130,24 @@ impl Known {
         // names would end their protection at the next rename, and leave a store without its newest files.
         let is_series = reading.rsplit('/').next().is_some_and(|name| name.contains(glob::WILDCARDS));
         let is_usable = has_only_files && !is_series && matched.len() <= KEPT_MAX;
+        // A rollback can bring back a name under which this disk has kept a secret since.
+        if let Some(kept) = last.readings.get(reading) {
+            let returned = Vec::from_iter(matched.difference(kept).cloned());
+            let exposes = if is_usable {
+                returned.iter().any(|name| directory.join(name).symlink_metadata().is_ok())
+            } else {
+                !returned.is_empty() && coverage::has_match(reading, kept, directory)
+            };
+            if exposes {
+                log!(
+                    "warning: {} still leaves out what it did in the last run here, so these stored paths are neither \
+                     restored nor protected: {}",
+                    flag(pattern),
+                    names(&returned)
+                );
+                return Some(kept.clone());
+            }
+        }
         let others = if is_usable {
             "A match at any other path is left out"
         } else if pattern.contains(glob::ANY_FOLDERS) {
@@ -129,12 +174,12 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
     {
         // A bucket that is not mounted looks empty, and only the start of such a database notices that.
         stored.extend(captured.map(|name| (name.into(), PathKind::Database)));
-        return Ok(Known::Listed(stored));
+        return Ok(Known::Listed(stored, last));
     }
     // Only a directory with a captured database starts in an outage.
     if mirrored.is_empty() {
         match list(config, catalog, config.options.timeout) {
-            Ok(stored) => return Ok(Known::Listed(stored)),
+            Ok(stored) => return Ok(Known::Listed(stored, last)),
             Err(error) if error.is_outage() => return Err(error),
             // The start meets this again, and may be able to repair it.
             Err(_) => {}

@@ -4,17 +4,17 @@ use crate::files::Remembered;
 use crate::tree::exclude::is_excluded;
 use crate::tree::{coverage, glob, readings};
 use highwater_sqlite::capture::quoted;
-use std::collections::BTreeMap;
 use std::path::Path;
 
 /// These are more likely left from a list, a variable or a regular expression than part of a name.
-const LITERAL_SIGNS: &str = ",;|$^'\"";
+const LITERAL_SIGNS: &str = ",;|$'\"";
 
 pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &Path) {
     warn_of_ambiguity(pattern, directory);
     warn_of_shell_syntax(pattern, directory);
     warn_of_link(pattern, patterns, directory);
-    if readings::of(pattern, directory).is_empty() {
+    if readings::of(pattern, directory).iter().all(|reading| reading.starts_with("*/") || reading.starts_with("**/*/"))
+    {
         warn_of_leading_star(pattern, patterns);
     }
     if [pattern, pattern.trim_start_matches('/')].iter().all(|it| readings::of(it, directory).is_empty()) {
@@ -90,30 +90,18 @@ fn warn_of_link(pattern: &str, patterns: &[String], directory: &Path) {
     }
 }
 
-/// A pattern that begins with the directory's own path stops matching if that directory is renamed.
-pub(super) fn warn_of_lapsed(patterns: &[String], wanted: &BTreeMap<String, &str>, directory: &Path) {
-    let Some(last) = Remembered::exclusions(directory).filter(|last| last.plain == patterns) else { return };
-    for reading in last.readings.keys().filter(|reading| !wanted.contains_key(*reading)) {
-        log!(
-            "warning: the same --exclude left out /{reading} in the last run, but no longer matches it in {}, so it is \
-             uploaded. Begin the pattern with the directory's new path",
-            directory.display()
-        );
-    }
-}
-
 /// For the shell, `*/` can be the directory itself. No reading takes it so, because `*/app.db` may mean only the tenants.
 fn warn_of_leading_star(pattern: &str, patterns: &[String]) {
-    let Some(rest) = pattern.trim_start_matches("./").strip_prefix("*/").filter(|rest| !readings::is_root(rest)) else {
-        return;
-    };
+    let pattern = pattern.trim_start_matches("./");
+    let rest = pattern.trim_start_matches("**/").strip_prefix("*/").map(|rest| rest.trim_start_matches("**/"));
+    let Some(rest) = rest.filter(|rest| !readings::is_root(rest)) else { return };
     // The path need not exist, since the program may write its secret later.
     if !is_excluded(patterns, Path::new(rest.trim_end_matches('/'))) {
         log!(
             "warning: {} matches only in subfolders. To leave out {rest} too, add `{}`. If you mean only those, write `{}`",
             flag(pattern),
             flag(&format!("/{rest}")),
-            flag(&format!("/*/{rest}"))
+            flag(&format!("/{pattern}"))
         );
     }
 }
@@ -129,7 +117,7 @@ fn warn_of_shell_syntax(pattern: &str, directory: &Path) {
         && coverage::matches_nothing(pattern, directory)
     {
         log!(
-            "warning: {} matches nothing yet, and its spaces, commas, quotes and other signs literally. Give one --exclude for each pattern",
+            "warning: {} matches nothing yet. Spaces, commas and quotes are taken literally. Give one --exclude for each pattern",
             flag(pattern)
         );
     }

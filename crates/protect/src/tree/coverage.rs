@@ -56,3 +56,9 @@ pub(crate) fn missed_by_bytes(pattern: &str, patterns: &[String], directory: &Pa
             && !is_excluded(patterns, path)
     })
 }
+
+/// Whether the reading leaves out a path, if it spares those that are `kept`.
+pub(crate) fn has_match(reading: &str, kept: &BTreeSet<String>, directory: &Path) -> bool {
+    let exclusions = Exclusions { plain: Vec::new(), readings: [(reading.to_owned(), kept.clone())].into() };
+    paths(directory).any(|path| exclusions.matches(directory, &path))
+}

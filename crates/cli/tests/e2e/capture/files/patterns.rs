@@ -137,7 +137,9 @@ fn syntax_that_only_the_shell_knows_gets_a_warning() {
     place
         .run("protect --quiet URL data/ --exclude '*/' --exclude '*.{env,pem}' -- true")
         .fails(0, &["everything in", "braces"]);
-    place.run("protect --quiet URL data/ --exclude '*/.env' -- true").fails(0, &["`--exclude /.env`"]);
+    for pattern in ["*/.env", "*/**/.env", "**/*/.env"] {
+        place.run(&format!("protect --quiet URL data/ --exclude '{pattern}' -- true")).fails(0, &["`--exclude /.env`"]);
+    }
     for advised in ["'*/.env' --exclude /.env", "'/*/.env'"] {
         let start = place.run(&format!("protect --quiet URL data/ --exclude {advised} -- true"));
         assert!(!start.fails(0, &[]).contains("subfolders"));
@@ -180,7 +182,9 @@ fn a_pattern_that_a_renamed_directory_has_outdated_gets_a_warning() {
     write(&place, "data/photo", "tea");
     place.run("protect --files --exclude data/.env URL data/ -- true").ok();
     fs::rename(place.path("data"), place.path("site")).unwrap();
+    write(&place, "site/.env", "secret");
     place.run("protect --exclude data/.env URL site/ -- true").fails(0, &["left out /.env in the last run"]);
+    assert_eq!(listed(&place, "URL"), "photo");
 }
 
 #[test]
@@ -214,4 +218,24 @@ fn a_pattern_that_misses_its_secret_or_was_dropped_is_named() {
         place.run(&format!("protect --files URL data/ --exclude '{pattern}' -- true")).fails(0, &[said]);
     }
     assert!(!place.run("protect URL data/ --exclude .env -- true").fails(0, &[]).contains("--exclude"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_move_to_an_excluded_path_is_named_and_a_rollback_leaves_that_path_alone() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/private/old", "tea");
+    write(&place, "data/photo", "tea");
+    write(&place, "data/uploads/key", "secret");
+    place.run("protect --files URL data/ -- true").ok();
+    let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
+    place.run("protect URL data/ -- rm -r data/private").ok();
+    let gated = place.gated("URL data/ --exclude data/private");
+    confirm(&gated);
+    fs::rename(place.path("data/uploads"), place.path("data/private")).unwrap();
+    confirm(&gated);
+    assert!(gated.capture.stop().contains("uploads was moved to private"));
+    place.run(&format!("db rollback URL --at {time} --yes")).ok();
+    place.run("protect URL data/ --exclude data/private -- true").fails(0, &["still leaves out"]);
+    assert_eq!(read(&place, "data/private/key").unwrap(), "secret");
 }

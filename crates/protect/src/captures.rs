@@ -11,6 +11,7 @@ use crate::start::Ready;
 use crate::tree::files::OsFiles;
 use crate::verdict;
 use highwater_base::Lock as _;
+use highwater_client::code::{Class, Coded as _};
 use highwater_sqlite::capture::{Capture, Condition, DirectoryStream};
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
@@ -226,6 +227,14 @@ impl Captures {
             let mut roster = roster.locked();
             let must_read = must_read(&roster);
             roster.update(self.files.as_ref(), must_read);
+        }
+    }
+
+    /// The disk may be discarded after a stop, so that repairs the damage which a command has just recorded.
+    pub fn take_last_findings(&self, databases: &[Arc<Database>]) {
+        let is_outage = |cause: Condition| cause.class() == Class::Outage;
+        if !databases.iter().filter_map(|it| it.capture.health().cause).any(is_outage) {
+            self.record_members(|_| true);
         }
     }
 

@@ -3,11 +3,12 @@
 //! The record adds warnings and repairs. Data is restored without it.
 
 use crate::error::{Error, Result};
-use crate::names::stream_url;
+use crate::names::{file_name, stream_url};
 use crate::ownership::{record_at, urls_above};
 use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::CatalogStream;
 use highwater_sqlite::capture::{Condition, Findings, Options, WriterRecord, key_flag, quoted};
+use percent_encoding::percent_decode_str;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -84,9 +85,7 @@ pub fn report_damaged_database(url: &str, member: &str, options: &Options) {
 
 /// Hands damage to the writer of the directory at `url`, and says what follows.
 pub(crate) fn report_damage(url: &str, options: &Options, add: impl Fn(&mut Findings)) {
-    let once = Options { timeout: Duration::ZERO, ..options.clone() };
-    let edit = |record: &mut WriterRecord| add(record.damage.get_or_insert_default());
-    let is_recorded = record_at(url, &once).is_ok_and(|stream| stream.update(edit).is_ok());
+    let is_recorded = record_damage(url, options, add);
     if is_recorded {
         log!("the machine that wrote last repairs this from its disk, within about a minute or at its next start");
     } else {
@@ -94,12 +93,21 @@ pub(crate) fn report_damage(url: &str, options: &Options, add: impl Fn(&mut Find
     }
 }
 
+/// Like [`report_damage`], without a message. Returns whether the record has it.
+pub(crate) fn record_damage(url: &str, options: &Options, add: impl Fn(&mut Findings)) -> bool {
+    let once = Options { timeout: Duration::ZERO, ..options.clone() };
+    let edit = |record: &mut WriterRecord| add(record.damage.get_or_insert_default());
+    record_at(url, &once).is_ok_and(|stream| stream.update(edit).is_ok())
+}
+
 /// The URL of the directory that has the database at `url` as a member, and its path there.
 #[must_use]
 pub fn directory_of<'a>(url: &'a str, options: &Options) -> Option<(&'a str, String)> {
     urls_above(url).find_map(|above| {
-        let members = read(above, options).ok()?.members;
-        Some((above, members.into_iter().find(|member| stream_url(above, member) == url)?))
+        let WriterRecord { members, directory, .. } = read(above, options).ok()?;
+        let name = file_name(&percent_decode_str(url[above.len()..].trim_matches('/')).decode_utf8().ok()?);
+        // A run may have ended before it had recorded a new member.
+        (directory.is_some() || members.contains(&name)).then_some((above, name))
     })
 }
 

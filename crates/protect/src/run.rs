@@ -189,6 +189,7 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
         log!("{} has no database, so nothing was replicated; check its path and any --exclude", config.path.display());
     }
     let has_gap = captures.view().gap.is_some() || databases.iter().any(|database| may_miss_commits(database));
+    captures.take_last_findings(&databases);
     let files = captures.files.as_ref().map_or(Ok(true), |files| files.finish(failure.as_ref()));
     let has_all_files = files == Ok(true);
     // A finished capture no longer shows its condition.

@@ -20,13 +20,19 @@ pub(super) fn check(url: &str, stored: &BTreeSet<String>, nodes: Option<&Nodes>)
     for text in rollback.into_iter().chain(record::unfinished_move(url, &record)) {
         eprintln!("highwater: warning: {text}");
     }
-    let lost = if record.members.is_subset(stored) {
-        record.lost
+    let mut lost = if record.members.is_subset(stored) {
+        record.lost.clone()
     } else {
         &record.lost | &unlisted_members(url, &record, nodes)?
     };
     for member in &lost {
         eprintln!("highwater: warning: {}", record::describe_loss(url, member));
+    }
+    if record.moving_from.is_some() {
+        for name in record.transfers.difference(stored).filter(|name| !name.is_empty()) {
+            eprintln!("highwater: warning: {name} has not arrived");
+            lost.insert(name.clone());
+        }
     }
     Ok(lost)
 }

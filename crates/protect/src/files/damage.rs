@@ -8,8 +8,8 @@ use crate::error::Result;
 use crate::record::{self, report_damage};
 use highwater_base::Lock as _;
 use highwater_client::snapshot::ChunkId;
-use highwater_sqlite::capture::Options;
-use std::collections::BTreeSet;
+use highwater_sqlite::capture::{Findings, Options};
+use std::collections::{BTreeSet, HashSet};
 use std::path::Path;
 
 /// Keeps the directory's record small. The writer's own listing finds every chunk that is missing.
@@ -21,16 +21,30 @@ pub(super) fn hand_over(store: &Store, root: Option<&Path>, options: &Options) {
     if found.chunks.is_empty() && !found.is_in_catalog {
         return;
     }
-    let chunks = BTreeSet::from_iter(found.chunks.into_iter().map(|id| format!("{:032x}", u128::from_be_bytes(id))));
+    let chunks = in_hexadecimal(found.chunks);
     let is_requested = root.is_some_and(|root| request_repair(root, &chunks).is_ok());
     if is_requested {
         log!("`protect` repairs the stored files from this directory, now or at its next start");
         return;
     }
-    report_damage(store.url(), options, |findings| {
-        let recorded = findings.chunks.get_or_insert_default();
-        *recorded = recorded.union(&chunks).take(RECORDED_CHUNKS_MAX).cloned().collect();
-    });
+    report_damage(store.url(), options, |findings| add_chunks(findings, &chunks));
+}
+
+/// The disk cannot repair an earlier state, but the writer must not reuse its bad chunks if such a file comes again.
+pub(super) fn hand_over_history(store: &Store, options: &Options) {
+    let chunks = in_hexadecimal(std::mem::take(&mut store.damage.locked().chunks));
+    if !chunks.is_empty() {
+        record::record_damage(store.url(), options, |findings| add_chunks(findings, &chunks));
+    }
+}
+
+fn in_hexadecimal(chunks: HashSet<ChunkId>) -> BTreeSet<String> {
+    chunks.into_iter().map(|id| format!("{:032x}", u128::from_be_bytes(id))).collect()
+}
+
+fn add_chunks(findings: &mut Findings, chunks: &BTreeSet<String>) {
+    let recorded = findings.chunks.get_or_insert_default();
+    *recorded = recorded.union(chunks).take(RECORDED_CHUNKS_MAX).cloned().collect();
 }
 
 /// A damaged catalog may have lost the return of a deleted database, and must not hide it.

@@ -127,7 +127,8 @@ fn examine(crash: Crash, disk: &Disk, store: &Store, catalog: &Catalog, name: &N
     let entry = &catalog.entries[name];
     let extends = || disk.extends(name, stat, &entry.content);
     // The stored version is then only the beginning of an upload, whose zeros may be its own unless they end it.
-    if catalog.pending.contains(name) && extends() {
+    let has_outgrown_wait = (entry.content.bytes()..stat.stamp.bytes).contains(&crash.wait_bytes);
+    if (catalog.pending.contains(name) || has_outgrown_wait) && extends() {
         let last_block = stat.stamp.bytes.saturating_sub(1) / BLOCK_BYTES * BLOCK_BYTES;
         let is_whole = crash.was_synced(stat) || !has_zeros_from(disk, name, last_block)?;
         return Ok(if is_whole { Finding::Continued } else { Finding::OtherContents });

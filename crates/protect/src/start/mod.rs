@@ -219,6 +219,9 @@ impl Start<'_> {
             }
             condition.message += ". To lose nothing, let the machine that wrote last repair it first. Without that machine, \
                 restore what is intact, and protect it under a new URL";
+            if is_database(&OsFiles::default(), &name.file) {
+                condition.message += ". If this is that machine, keep its files, and start with a new URL and --adopt";
+            }
         }
         error
     }

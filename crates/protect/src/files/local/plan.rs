@@ -98,6 +98,8 @@ pub(crate) struct Crash {
     /// See [`super::position::Position::synced_ms`].
     pub synced_ms: Option<u64>,
     pub until_ms: u64,
+    /// A larger file would have become pending at the next cut.
+    pub wait_bytes: u64,
 }
 
 impl Crash {

@@ -175,7 +175,11 @@ impl Opening {
     }
 
     fn crash(&self, until_ms: u64) -> Crash {
-        Crash { synced_ms: self.folder.locked().position().synced_ms, until_ms }
+        Crash {
+            synced_ms: self.folder.locked().position().synced_ms,
+            until_ms,
+            wait_bytes: self.config.wait_bytes.unwrap_or(u64::MAX),
+        }
     }
 
     fn own_paths(&self) -> BTreeSet<String> {

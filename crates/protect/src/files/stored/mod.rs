@@ -284,9 +284,10 @@ impl Stored {
     }
 
     fn hand_over_damage(&self, root: Option<&Path>) {
-        // The disk cannot repair an earlier state.
         if self.offset.is_some() {
             damage::hand_over(&self.store, root, &self.options);
+        } else {
+            damage::hand_over_history(&self.store, &self.options);
         }
     }
 

@@ -56,6 +56,7 @@ impl Stored {
         if damaged.is_empty() {
             return Ok(());
         }
+        past.hand_over_damage(None);
         Err(past.store.damaged(format!(
             "the earlier versions of {} are damaged. Choose another time, or restore what is intact into a new directory",
             names(&damaged)

@@ -281,9 +281,6 @@ fn a_damaged_record_is_named_and_written_again() {
     for slot in object(&place, ".protect/writer", "log").parent().unwrap().read_dir().unwrap().flatten() {
         Harm::Flip.apply(&slot.path());
     }
-    // A new member has the writer read its record.
-    stock_write(&place.path("data/c.db"), CREATE);
-    confirm(&gated);
     gated.capture.stop();
     assert!(!place.run("db verify URL").fails(0, &[]).contains("is damaged"));
     for root in [".protect/root", ".protect/writer/root"] {
@@ -294,4 +291,20 @@ fn a_damaged_record_is_named_and_written_again() {
     fs::remove_dir_all(place.path("replica/app/b.db")).unwrap();
     assert_eq!(lacking(&place, "URL"), ["b.db"]);
     place.run("db move URL URL-2 --yes").fails(0, &["all its files and --adopt"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stop_repairs_what_was_just_found_also_in_history_that_is_needed_again() {
+    let (place, gated) = running(Kind::Folder);
+    let (chunk, time) = (object(&place, "", "chunk"), humantime::format_rfc3339_millis(std::time::SystemTime::now()));
+    Harm::Flip.apply(&object(&place, "a.db", "log"));
+    place.run("db verify URL").fails(1, &["repairs this"]);
+    fs::remove_file(place.path("data/first")).unwrap();
+    confirm(&gated);
+    Harm::Flip.apply(&chunk);
+    place.run(&format!("db restore URL then/ --only first --at {time}")).fails(6, &["first"]);
+    write(&place, "data/first", noise(0, 3_000));
+    gated.capture.stop();
+    assert_eq!(lacking(&place, "URL"), [""; 0]);
 }

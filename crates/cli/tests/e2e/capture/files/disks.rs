@@ -148,3 +148,20 @@ fn new_volume_keeps_its_own_files_and_advice_deletes_nothing() {
     place.follow(&advice, "rollback").ok();
     assert_eq!(place.run("protect URL adopted/ -- cat adopted/app.ini adopted/upload").ok(), "oldupload");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_new_lock_file_does_not_cut_a_large_upload_short_after_a_crash() {
+    let place = Place::new(Kind::Folder);
+    let upload = super::noise(1, 30_000);
+    write(&place, "data/upload", &upload[..1_000]);
+    place.run("protect URL data/ --files -- true").ok();
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    drop(gated);
+    write(&place, "data/upload", &upload);
+    write(&place, "data/app.lock", "");
+    reboot(&place);
+    place.run("protect URL data/ --files --files-wait 10KiB -- true").ok();
+    assert!(fs::read(place.path("data/upload")).unwrap() == upload);
+}

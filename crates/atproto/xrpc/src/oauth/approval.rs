@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 /// The purpose under which a code is signed.
 pub(super) const CODE: &str = "code";
 const CODE_SECONDS: u64 = 300;
-/// The most codes that are stored for one request. A further submission gets the newest again.
+/// The most codes that are stored for one request. A further submission voids the oldest.
 const CODES_MAX: usize = 8;
 /// How long a granted request's PKCE challenge cannot be used again.
 const CHALLENGE_SECONDS: u64 = 24 * 3_600;
@@ -71,9 +71,8 @@ pub(super) fn grant(context: &Context, caller: Caller, form: &str, code: &Code) 
     } else {
         Approval { form: form.to_owned(), account, codes: Vec::new() }
     };
-    if let Some(newest) = approval.codes.get(CODES_MAX - 1) {
-        return context.sign(CODE, newest);
-    }
+    let evicted = (approval.codes.len() >= CODES_MAX).then(|| approval.codes.remove(0));
+    let deleted = evicted.map(|oldest| values::deleted(code_name(&oldest)));
     let expires = now.plus_seconds(CODE_SECONDS);
     let handle = Handle { account, session: context.random_16_bytes(), generation: 0, expires: expires.0 / 1_000_000 };
     approval.codes.push(handle);
@@ -83,7 +82,7 @@ pub(super) fn grant(context: &Context, caller: Caller, form: &str, code: &Code) 
         values::stored(approval_name(request), &approval, Some(expires.plus_seconds(REQUEST_SECONDS))),
         values::stored(request.granted_name(), &true, Some(now.plus_seconds(CHALLENGE_SECONDS))),
     ];
-    context.host.facts(caller, stored.map(Fact::ServerValue).into()).wait()?;
+    context.host.facts(caller, stored.into_iter().chain(deleted).map(Fact::ServerValue).collect()).wait()?;
     context.sign(CODE, &handle)
 }
 

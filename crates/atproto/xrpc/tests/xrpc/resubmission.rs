@@ -92,8 +92,10 @@ fn repeat_needs_the_same_browser_and_credentials_and_survives_a_restart() {
     assert_eq!(home.try_login("carol.pds.test", PASSWORD).status, 401, "no account was created");
     // The first code expires, and the repeats exceed the number of codes that are stored.
     home.clock.advance_seconds(301);
-    let last = (0..10).map(|_| form.submit(&home, &Value::Null)).collect::<Vec<_>>().pop().expect("a response");
+    let [first, .., previous, last] = [(); 10].map(|()| form.submit(&home, &Value::Null));
+    assert_ne!(redirect_params(&previous)["code"], redirect_params(&last)["code"]);
     form.redeem(&home, &last).ok();
+    assert_eq!(form.redeem(&home, &first).status, 400, "one request gives one session");
 }
 
 #[test]

@@ -481,7 +481,7 @@ fn pds_relay(data: &[u8]) {
         state.apply(&record).expect("any value can be stored");
     };
     for prefix in
-        ["relay", "once.relay", "once.relay-cursor", "once.relay-future", "once.relay-resume", "once.relay-stall"]
+        ["relay", "once.relay", "once.relay-cursor", "once.relay-future", "once.relay-exempt", "once.relay-stall"]
     {
         let mut state = highwater_pds::State::default();
         let value = ServerValue { name: format!("{prefix}.{URL}"), bytes: Bytes::copy_from_slice(data), expires: None };

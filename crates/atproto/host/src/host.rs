@@ -127,6 +127,18 @@ impl Host {
         crate::subscription::accounts_after(&self.shared, cursor)
     }
 
+    /// The stored time of the first retained event after `cursor`, if it can be read.
+    #[must_use]
+    pub fn event_time_after(&self, cursor: u64) -> Option<Micros> {
+        crate::subscription::event_time_after(&self.shared, cursor)
+    }
+
+    /// The first few commits among `events`, or none if they cannot be read.
+    #[must_use]
+    pub fn first_commits(&self, events: std::ops::RangeInclusive<u64>) -> Vec<highwater_pds::relay::rollback::Commit> {
+        crate::subscription::first_commits(&self.shared, events).unwrap_or_default()
+    }
+
     /// Durably records a state change that belongs to no account, such as that relays were asked to crawl.
     pub fn note(&self, fact: Fact) -> Pending<Result<(), CommitError>> {
         let (sender, waiting) = pending(stopped);

@@ -14,9 +14,11 @@ use highwater_base::planted::{Bug, active};
 use highwater_pds::cursor::{self, Start};
 use highwater_pds::frame::{self, Kind};
 use highwater_pds::record::{EVENT_HEAD_BYTES, decode_event};
-use highwater_pds::{AccountId, State};
+use highwater_pds::relay::rollback::Commit;
+use highwater_pds::{AccountId, Micros, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::poll_fn;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
@@ -309,20 +311,56 @@ pub(crate) fn accounts_after(shared: &Shared, cursor: u64) -> Option<BTreeMap<Ac
         return None;
     }
     let mut accounts = BTreeMap::<_, Vec<_>>::new();
-    let mut offset = start.offset;
+    scan(shared, cursor.saturating_add(1)..=u64::MAX, |_, account, kind, _| {
+        accounts.entry(account).or_default().push(kind);
+        true
+    })?;
+    Some(accounts)
+}
+
+/// See [`crate::Host::event_time_after`].
+pub(crate) fn event_time_after(shared: &Shared, cursor: u64) -> Option<Micros> {
+    let mut time = None;
+    scan(shared, cursor.saturating_add(1)..=u64::MAX, |at, _, _, _| {
+        time = Some(at);
+        false
+    })?;
+    time
+}
+
+/// See [`crate::Host::first_commits`].
+pub(crate) fn first_commits(shared: &Shared, events: RangeInclusive<u64>) -> Option<Vec<Commit>> {
+    let mut commits = Vec::new();
+    scan(shared, events, |_, account, _, frame| {
+        commits.extend(Commit::of(account, frame));
+        commits.len() < Commit::VERIFIED_MAX
+    })?;
+    Some(commits)
+}
+
+/// Visits the retained `events` in order, while `visit` returns true. `None` if they cannot be read.
+fn scan(
+    shared: &Shared,
+    events: RangeInclusive<u64>,
+    mut visit: impl FnMut(Micros, AccountId, Kind, Bytes) -> bool,
+) -> Option<()> {
+    let state = shared.state();
+    let mut offset = state.events.start_after(events.start().saturating_sub(1))?.offset;
+    let end = state.events.end;
+    drop(state);
     while offset < end {
-        let mut input = Reader::new(shared.read_some(EVENTS, offset, end - offset).ok()?);
+        let mut input = Reader::new(shared.read_some(EVENTS, offset, (end - offset).min(READ_BYTES_MAX)).ok()?);
         // Without a complete event, the loop would not advance.
         complete_event_len(&input)?;
         while let Some(length) = complete_event_len(&input) {
-            let (seq, _, account, kind, _) = decode_event(&mut input).ok()?;
-            if seq.0 > cursor {
-                accounts.entry(account).or_default().push(kind);
+            let (seq, at, account, kind, frame) = decode_event(&mut input).ok()?;
+            if seq.0 > *events.end() || events.contains(&seq.0) && !visit(at, account, kind, frame) {
+                return Some(());
             }
             offset += length as u64;
         }
     }
-    Some(accounts)
+    Some(())
 }
 
 /// The length of the next event, if `input` holds its header.

@@ -8,6 +8,7 @@ mod cursors;
 pub mod delivery;
 pub mod health;
 pub mod introduction;
+pub mod rollback;
 #[cfg(test)]
 mod simulation;
 mod stored;

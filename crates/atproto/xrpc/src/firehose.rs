@@ -20,24 +20,19 @@ use crate::error::{Error, Name, Result};
 use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
-use highwater_base::Lock as _;
 use highwater_host::subscription::{Delivery, Subscription};
 use highwater_host::{CursorRefused, Host};
 use highwater_http::permits::{Full, Permit};
-use highwater_pds::relay::subscriptions;
 use highwater_pds::{cursor, frame};
 use hyper_util::rt::TokioIo;
 use socket::{Ended, Frames, Next, POLICY};
 use std::net::IpAddr;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 use subscribers::AddressGuard;
 use tokio::task::JoinHandle;
 
 /// `Retry-After` when the subscriber limit is reached, in seconds.
 const RETRY_S: u64 = 30;
-/// How long a subscription waits for the record that it has resumed. A hung disk must not stop the firehose.
-const RECORD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// `com.atproto.sync.subscribeRepos`
 pub async fn subscribe_repos(mut call: Call) -> Result {
@@ -45,7 +40,7 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     let cursor = cursor.map_err(|error| Error::invalid(error.to_string()))?;
     let (upgrade, switching_protocols) = handshake::accept(&mut call.head)?;
     let (context, peer) = (call.context, call.peer);
-    let Subscriber { frames, permit, follower } = Subscriber::begin(&context, peer, cursor).await?;
+    let Subscriber { frames, permit, follower } = Subscriber::begin(&context, peer, cursor)?;
     tokio::spawn(async move {
         let Ok(io) = upgrade.await else { return };
         tracing::info!(event = "subscriber_joined", %peer, ?cursor, "firehose subscriber connected");
@@ -70,20 +65,6 @@ pub async fn subscribe_repos(mut call: Call) -> Result {
     Ok(switching_protocols.into_response())
 }
 
-/// Records a subscription before it is sent anything. Otherwise, after a crash, its relay would seem to have skipped
-/// those events.
-async fn record_cursor(context: &Context, cursor: u64) {
-    context.cursors.locked().add(cursor);
-    let values = context.host.state(|state| subscriptions::resumed(state, cursor));
-    if values.is_empty() {
-        return;
-    }
-    let host = context.host.clone();
-    let storing = tokio::task::spawn_blocking(move || host.store_values(values));
-    // The task that watches the relay repeats a write that fails.
-    drop(tokio::time::timeout(RECORD_TIMEOUT, storing).await);
-}
-
 /// A firehose subscription, with its connection permit and its entry in the list of subscriber addresses.
 pub(crate) struct Subscriber {
     frames: SubscriptionFrames,
@@ -92,7 +73,7 @@ pub(crate) struct Subscriber {
 }
 
 impl Subscriber {
-    pub async fn begin(context: &Context, peer: IpAddr, cursor: Option<u64>) -> Result<Self> {
+    pub fn begin(context: &Context, peer: IpAddr, cursor: Option<u64>) -> Result<Self> {
         let permit = context.permits.take(peer).map_err(|full| {
             let error = match full {
                 Full::Address => Error::new(Name::RateLimitExceeded, "too many firehose connections from this address"),
@@ -106,8 +87,8 @@ impl Subscriber {
         }
         if matches!(frames, SubscriptionFrames::Finished(..)) {
             context.future_cursor.store(cursor.unwrap_or(0), Ordering::Release);
-        } else {
-            record_cursor(context, cursor.unwrap_or(0)).await;
+        } else if let Some(cursor) = cursor {
+            context.replayed_after.fetch_min(cursor, Ordering::Release);
         }
         let follower = frames.id().map(|id| context.subscriber_addresses.add(id, peer));
         Ok(Self { frames, permit, follower })

@@ -22,7 +22,7 @@ use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS};
 
 /// How long a cursor that is behind may stand still.
 const STALL_MS: u64 = 60_000;
-/// When other evidence is sought, so that it arrives before the fault.
+/// How long before the fault other evidence is sought.
 const INQUIRY_MS: u64 = STALL_MS / 2;
 /// How long a cursor that moves may take to reach an event.
 const LAG_MS: u64 = 2 * STALL_MS;
@@ -56,6 +56,8 @@ enum Cause {
     None,
     /// It may be a stranger, so the checks begin no fault.
     Subscriber,
+    /// A write from before the startup, which allows no crawl request.
+    EarlierWrite,
     /// An event, a schedule or the operator.
     #[default]
     Server,
@@ -108,7 +110,7 @@ enum Response {
 /// The time that a cursor has to move, and to catch up.
 #[derive(Debug, Clone, Copy)]
 struct Wait {
-    still_since: u64,
+    move_due: u64,
     event: u64,
     event_due: u64,
 }
@@ -118,7 +120,7 @@ struct Wait {
 enum Doubt {
     /// Every event is from an earlier release or a replaced server, which stored no cursors.
     Inherited,
-    /// Events from before the startup are unconfirmed, and at most a subscriber has prompted a check.
+    /// Events that began no check are unconfirmed, and at most a subscriber has prompted a check.
     Unconfirmed,
     /// Its cursor may rest, before events that lookups do not show.
     Unverifiable,
@@ -133,11 +135,9 @@ enum Verdict {
     Current,
     /// It still has time to confirm them.
     Behind,
-    /// The same, but its cursor has not moved since the previous check. This wait outlasts a restart.
-    Still,
     /// It reports no cursor, and still has time to give another sign of reading.
     Asking {
-        since: u64,
+        until: u64,
     },
     Unknown(Doubt),
     /// It has given no sign of reading, so any sign ends the fault.
@@ -162,8 +162,10 @@ pub struct Health {
     /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
-    /// The highest number at a startup since which the relay has not resumed. Its cursor cannot be above that.
-    resume_max: Option<u64>,
+    /// The highest number at startup, until the relay's cursor has passed it. `None` if it had no cursor then.
+    startup_seq: Option<u64>,
+    /// The events up to this one began no check, so a startup resumes none for them.
+    exempt_through: u64,
     phase: Phase,
     cause: Cause,
     cursor: Cursor,
@@ -209,9 +211,14 @@ impl Health {
     }
 
     /// Whether only a subscriber has caused the checks.
-    #[must_use]
-    pub fn is_prompted(&self) -> bool {
+    fn is_prompted(&self) -> bool {
         self.cause == Cause::Subscriber
+    }
+
+    /// Whether no new event, schedule or command has caused the checks.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.cause != Cause::Server
     }
 
     /// A subscriber causes the next checks, unless this server is waiting for the relay anyway.
@@ -230,7 +237,7 @@ impl Health {
         }
     }
 
-    /// Whether to call `getHostStatus` now. Never before the first event, subscriber, check or crawl request.
+    /// Whether to call `getHostStatus` now. A startup alone never makes it due.
     #[must_use]
     pub fn is_check_due(&self, now: u64) -> bool {
         self.check_at.is_some_and(|at| now >= at)
@@ -257,20 +264,18 @@ impl Health {
             self.prompt();
             self.check_at = self.check_at.or(Some(local.now + SETTLE_MS));
         }
-        let is_waiting = self.verdict == Verdict::Still || self.verdict == Verdict::Behind && !local.subscribed;
-        if !is_waiting || local.now < self.start_waiting(local.now).still_since + STALL_MS {
+        if self.verdict != Verdict::Behind || local.now < self.start_waiting(local.now).move_due {
             return;
         }
-        if self.verdict == Verdict::Still {
+        if self.cause == Cause::EarlierWrite {
             self.verdict = Verdict::Unanswered;
-            self.cause = Cause::None;
-        } else {
+        } else if !local.subscribed {
             self.verdict = Verdict::Unknown(Doubt::Unconfirmed);
         }
     }
 
     fn start_waiting(&mut self, now: u64) -> Wait {
-        *self.wait.get_or_insert(Wait { still_since: now, event: self.needed, event_due: now + LAG_MS })
+        *self.wait.get_or_insert(Wait { move_due: now + STALL_MS, event: self.needed, event_due: now + LAG_MS })
     }
 
     /// Takes the result of a crawl request. The operator may have applied a remedy, so it is checked soon.
@@ -299,6 +304,11 @@ impl Health {
     pub fn checked(&mut self, local: Local, newest: u64, check: Check<'_>) {
         let (status, cursor) = check.status_and_cursor();
         self.introduction.checked(local, check);
+        // The relay is not connected, so a stranger has prompted this check, and must not change the verdict.
+        if (self.cause, self.phase, status) == (Cause::EarlierWrite, Phase::Unchecked, Some("offline")) {
+            self.check_at = Some(local.now + BUSY_MS);
+            return;
+        }
         // With nothing to read, every number issued so far counts as checked.
         let latest = if newest == 0 { local.seq } else { newest };
         let has_news = latest > self.newest || self.phase == Phase::Unchecked;
@@ -308,6 +318,10 @@ impl Health {
             self.needed = latest;
         } else if self.phase == Phase::Unchecked {
             self.phase = Phase::Quiet;
+            // The cursor may have moved long ago, so that earns it no time.
+            if let (Cause::EarlierWrite, Some(seq @ 1..)) = (self.cause, cursor) {
+                self.cursor = Cursor::MayRest(seq);
+            }
         }
         self.needed = self.needed.min(newest);
         self.find_ahead(local, check);
@@ -347,9 +361,7 @@ impl Health {
         let has_fault = self.fault().is_some();
         self.verdict = match verdict {
             _ if !self.is_prompted() => verdict,
-            Verdict::Behind | Verdict::Still | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unconfirmed)
-                if has_fault =>
-            {
+            Verdict::Behind | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unconfirmed) if has_fault => {
                 self.verdict
             }
             _ if verdict.is_unread() && !has_fault => Verdict::Unknown(Doubt::Unconfirmed),
@@ -359,9 +371,9 @@ impl Health {
             self.wait = None;
         }
         self.check_at = Some(match verdict {
-            Verdict::Behind | Verdict::Still if self.ahead_at.is_none() => now + SETTLE_MS,
-            Verdict::Asking { since } if now < since + INQUIRY_MS => since + INQUIRY_MS,
-            Verdict::Asking { since } => since + STALL_MS,
+            Verdict::Behind if self.ahead_at.is_none() => now + SETTLE_MS,
+            Verdict::Asking { until } if now + INQUIRY_MS < until => until - INQUIRY_MS,
+            Verdict::Asking { until } => until,
             _ => now + BUSY_MS,
         });
     }
@@ -380,7 +392,7 @@ impl Health {
         let mut wait = self.start_waiting(now);
         let has_moved = cursor > previous.unwrap_or(0);
         if has_moved {
-            wait.still_since = now;
+            wait.move_due = now + STALL_MS;
         }
         let is_late = cursor < wait.event && (now >= wait.event_due || self.verdict.is_unread());
         if cursor >= wait.event || now >= wait.event_due {
@@ -388,8 +400,8 @@ impl Health {
             wait.event_due = now + LAG_MS;
         }
         self.wait = Some(wait);
-        if !is_late && now < wait.still_since + STALL_MS {
-            if previous == Some(cursor) { Verdict::Still } else { Verdict::Behind }
+        if !is_late && now < wait.move_due {
+            Verdict::Behind
         } else if has_moved && previous.is_some() || self.verdict == Verdict::Lagging {
             Verdict::Lagging
         } else {
@@ -399,14 +411,14 @@ impl Health {
 
     /// Every response without a cursor counts the same, because a proxy for a dead relay may send any status.
     fn judge_silence(&mut self, now: u64, has_news: bool) -> Verdict {
-        let since = match self.verdict {
-            Verdict::Asking { since } => since,
-            Verdict::Behind | Verdict::Still | Verdict::Banned => self.start_waiting(now).still_since,
-            Verdict::Current | Verdict::Unknown(Doubt::Unreported) if has_news => now,
+        let until = match self.verdict {
+            Verdict::Asking { until } => until,
+            Verdict::Behind | Verdict::Banned => self.start_waiting(now).move_due,
+            Verdict::Current | Verdict::Unknown(Doubt::Unreported) if has_news => now + STALL_MS,
             unchanged => return unchanged,
         };
         self.start_waiting(now);
-        if now >= since + STALL_MS { Verdict::Unanswered } else { Verdict::Asking { since } }
+        if now >= until { Verdict::Unanswered } else { Verdict::Asking { until } }
     }
 
     /// All that a relay without cursors can tell.
@@ -429,13 +441,13 @@ impl Health {
 
     /// The subscriber that prompted a check may be a stranger, so it is no evidence against a fault.
     fn may_be_subscribed(&self, local: Local) -> bool {
-        local.subscribed && !(self.is_prompted() && self.fault().is_some())
+        local.subscribed && !(self.is_idle() && self.fault().is_some())
     }
 
     /// The cursor, if it has stood behind for so long that a rest must be told from a stall.
     fn doubtful_cursor(&self, now: u64) -> Option<u64> {
         let (Cursor::MayRest(cursor) | Cursor::LookedUp(cursor)) = self.cursor else { return None };
-        (now >= self.wait?.still_since + INQUIRY_MS).then_some(cursor)
+        (now + INQUIRY_MS >= self.wait?.move_due).then_some(cursor)
     }
 
     /// After a check, the last cursor if no probe can show whether the relay has read past it. The caller looks up the
@@ -443,8 +455,9 @@ impl Health {
     #[must_use]
     pub fn cursor_to_look_up(&self, now: u64) -> Option<u64> {
         let is_due = match self.verdict {
+            _ if self.phase == Phase::Unchecked => false,
             Verdict::Banned => false,
-            Verdict::Asking { since } => now >= since + INQUIRY_MS,
+            Verdict::Asking { until } => now + INQUIRY_MS >= until,
             verdict if self.needs_only_sample() => {
                 verdict.is_unread() || verdict == Verdict::Unknown(Doubt::Unconfirmed)
             }
@@ -496,11 +509,11 @@ impl Health {
     #[must_use]
     pub fn needs_crawl_check(&self, local: Local) -> bool {
         // A startup invites no new relay.
-        let may_ask = self.phase == Phase::Active || self.cursor.seq() > Some(0);
+        let may_ask = !self.is_idle() && (self.phase == Phase::Active || self.cursor.seq() > Some(0));
         may_ask && self.needs_only_sample() && self.accepts_claim(local) && self.last_crawl != Some(Crawl::Rejected)
     }
 
-    /// Takes the result of that request. It allows no probe, because a subscriber may have prompted the check.
+    /// Takes the result of that request. It allows no probe.
     pub fn crawl_checked(&mut self, now: u64, result: Crawl) {
         self.last_crawl = Some(result);
         if result == Crawl::Accepted {
@@ -538,7 +551,7 @@ impl Health {
         if before == self.newest {
             self.needed = before;
             self.newest = before + 1;
-            if !self.is_prompted() {
+            if !self.is_idle() {
                 self.activate();
             }
         }

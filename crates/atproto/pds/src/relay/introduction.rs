@@ -221,7 +221,7 @@ impl Introduction {
         }
     }
 
-    /// The relay has skipped events that no longer exist, so it needs every account again.
+    /// The relay has missed events that it will not read, so it needs every account again.
     pub(super) fn missed_events(&mut self) {
         self.stage = Some(Stage::New);
         self.reads_restore = false;
@@ -233,9 +233,11 @@ impl Introduction {
     }
 
     /// Whether a report shows that the relay has lost its data. On a busy PDS it has a cursor again at once, so its
-    /// count decides. A smaller drop than by half comes from accounts that have moved away.
+    /// count decides. A small drop that leaves every active account comes from accounts that have moved away.
     pub(super) fn has_lost_data(&self, cursor: Option<u64>, count: Option<u64>) -> bool {
-        cursor == Some(0) || self.counted_accounts().zip(count).is_some_and(|(before, count)| count <= before / 2)
+        let has_dropped =
+            |(before, count): (u64, u64)| count <= before / 2 || count < before.min(self.expected_count.accounts);
+        cursor == Some(0) || self.counted_accounts().zip(count).is_some_and(has_dropped)
     }
 
     /// Whether the relay last reported that it has read nothing.

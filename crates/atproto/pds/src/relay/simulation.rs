@@ -3,15 +3,18 @@
 mod gaps;
 mod restarts;
 
-use super::delivery::Finding;
+use super::delivery::{Finding, Lookup};
 use super::health::{Check, Fault, Health};
-use super::subscriptions::{self, Cursors, FutureChecks};
+use super::rollback::{self, Commit};
+use super::subscriptions::{FutureChecks, Sent};
 use super::{Crawl, Local, Monitor, Report, introduction};
+use crate::AccountId;
 use crate::sequence::Seq;
 use crate::state::State;
 use highwater_base::Random;
 use highwater_base::random::SplitMix;
-use std::collections::BTreeSet;
+use highwater_repo::Tid;
+use std::collections::{BTreeMap, BTreeSet};
 
 const URL: &str = "https://relay.test";
 const ACCOUNTS: u64 = 4;
@@ -51,6 +54,7 @@ struct Relay {
     counted: BTreeSet<u64>,
     identities: BTreeSet<u64>,
     announcements: u32,
+    revs: BTreeMap<u64, Tid>,
     /// The accounts whose events it drops, because it cannot resolve their DIDs.
     unresolved: BTreeSet<u64>,
 }
@@ -68,7 +72,9 @@ struct World {
     expired_through: usize,
     future_cursor: u64,
     future_checks: FutureChecks,
-    cursors: Cursors,
+    cursors: BTreeSet<u64>,
+    /// The second of each event.
+    times: Vec<u64>,
     has_stranger: bool,
     strangers_send_cursors: bool,
     /// There has been no crawl request since startup, and no event except a prompted probe.
@@ -77,11 +83,9 @@ struct World {
     relay: Relay,
 }
 
-fn subscribe(state: &mut State, cursors: &mut Cursors, cursor: u64) {
-    cursors.add(cursor);
-    for value in subscriptions::resumed(state, cursor) {
-        state.values.set(&value, state.newest);
-    }
+/// The revision of the event at `index`. The odd times between are left for a lost run.
+fn rev(index: usize) -> Tid {
+    Tid::after(None, 2 * index as u64 + 2, 0)
 }
 
 impl World {
@@ -98,6 +102,7 @@ impl World {
 
     fn send(&mut self, account: u64, is_announcement: bool) {
         self.is_idle = false;
+        self.times.push(self.second);
         self.events.push((account, is_announcement));
         self.state.sequence.note(Seq(self.events.len() as u64));
     }
@@ -112,12 +117,16 @@ impl World {
         let (fault, requests) = (self.health.fault(), self.requests);
         self.start_tracking();
         self.health = Health::load(&self.state, URL);
+        if let Some(value) = self.health.unstored_exemption(&self.state, URL) {
+            self.state.values.set(&value, self.state.newest);
+        }
+        self.health.resume(self.local().now, |cursor| (self.second - self.times[cursor as usize]) * 1_000);
         self.is_idle = true;
         self.monitor = Monitor::new(self.local().seq, false, false);
         (self.joins, self.has_stranger, self.relay.connection) = (0, false, None);
         self.future_cursor = 0;
         self.future_checks = FutureChecks::default();
-        self.cursors = Cursors::default();
+        self.cursors.clear();
         self.tick_server();
         assert_eq!((self.health.fault(), self.requests), (fault, requests), "seed {}: a restart", self.seed);
     }
@@ -138,6 +147,7 @@ impl World {
             || matches!(self.relay.condition, Condition::Down | Condition::Removed | Condition::WithoutMethods)
         {
             if self.health.needs_crawl_check(local) {
+                assert!(!self.is_idle, "seed {}: a crawl request after an idle startup", self.seed);
                 self.requests += 1;
                 self.health.crawl_checked(local.now, self.crawl_result());
             }
@@ -177,9 +187,6 @@ impl World {
             _ if !relay.knows_host => (Check::HostNotFound, Some(&empty)),
             _ => (Check::Reported(&full), Some(&full)),
         };
-        if let Some(value) = self.health.track_resumption(&self.state, URL, &self.cursors) {
-            self.state.values.set(&value, self.state.newest);
-        }
         if self.future_checks.is_due(local.now, self.future_cursor) {
             self.requests += 1;
             self.future_checks.checked(local.now, self.future_cursor, check);
@@ -211,6 +218,7 @@ impl World {
             }
         } else if is_introduction_due {
             self.requests += 1;
+            self.health.introduction().expect_accounts(ACCOUNTS, local.seq);
             self.health.subscriber_checked(local, None, check);
             self.health.introduction().checked(local, check);
         } else {
@@ -230,8 +238,8 @@ impl World {
         if self.health.take_probe(local.now) {
             let may_have_joined = self.joins > 0 && self.relay.knows_host && self.relay.reported == 0;
             assert!(!self.is_idle || may_have_joined, "seed {}: a probe after an idle startup", self.seed);
-            let stays_idle = self.is_idle && self.health.is_prompted();
-            if self.health.is_prompted() {
+            let stays_idle = self.is_idle && self.health.is_idle();
+            if self.health.is_idle() {
                 self.monitor.ignore_probe(self.local().seq);
             }
             self.health.probed(local.now, self.local().seq);
@@ -241,9 +249,31 @@ impl World {
         self.store();
     }
 
+    fn rev_before(&self, account: u64, index: usize) -> Option<Tid> {
+        self.events[..index].iter().rposition(|event| event.0 == account).map(rev)
+    }
+
     fn observe(&mut self, check: Check<'_>) {
-        self.health.observe_firehose(&self.state, self.expired_through as u64, &self.cursors, check);
+        if let Some(events) = self.health.events_to_verify(check) {
+            let passed = self.events.iter().enumerate().filter(|(index, _)| events.contains(&(*index as u64 + 1)));
+            let commits = Vec::from_iter(passed.map(|(index, &(account, _))| Commit {
+                account: AccountId(account),
+                since: self.rev_before(account, index),
+                rev: rev(index),
+            }));
+            let look_up = |AccountId(account)| {
+                Some((
+                    Lookup::Active(self.relay.revs.get(&account).copied()),
+                    self.rev_before(account, self.events.len()),
+                ))
+            };
+            if rollback::is_confirmed(&commits, &Vec::from_iter((0..ACCOUNTS).map(AccountId)), look_up) {
+                self.health.found_rollback(*events.end());
+            }
+        }
+        let sent = Sent { replayed_after: self.cursors.first().copied().unwrap_or(u64::MAX), joins: self.joins };
         self.health.introduction().expect_accounts(ACCOUNTS, self.state.sequence.durable);
+        self.health.observe_firehose(&self.state, self.expired_through as u64, sent, check);
     }
 
     fn store(&mut self) {
@@ -263,15 +293,16 @@ impl World {
             self.future_cursor = relay.cursor as u64;
         } else if relay.knows_host && relay.connection.is_none() {
             relay.connection = Some(if relay.cursor > 0 { relay.cursor.max(self.expired_through) } else { newest });
-            subscribe(&mut self.state, &mut self.cursors, relay.cursor as u64);
+            self.cursors.extend((relay.cursor > 0).then_some(relay.cursor as u64));
             self.joins += u64::from(relay.cursor == 0);
         }
         if let Some(read) = relay.connection.filter(|read| *read < newest && is_reading) {
-            for &(account, is_announcement) in &self.events[read..] {
+            for (index, &(account, is_announcement)) in self.events.iter().enumerate().skip(read) {
                 if relay.unresolved.contains(&account) {
                     continue;
                 }
                 relay.counted.insert(account);
+                relay.revs.insert(account, rev(index));
                 relay.identities.extend(is_announcement.then_some(account));
             }
             relay.connection = Some(newest);
@@ -295,7 +326,7 @@ impl World {
     fn subscribe_stranger(&mut self, cursor: Option<u64>) {
         self.has_stranger = true;
         self.joins += u64::from(cursor.is_none());
-        subscribe(&mut self.state, &mut self.cursors, cursor.unwrap_or(0));
+        self.cursors.extend(cursor);
     }
 
     /// Strangers and restarts, which must change no verdict.

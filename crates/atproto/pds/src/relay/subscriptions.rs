@@ -1,53 +1,15 @@
-//! Records the cursors that subscribers send. Anyone can send any, so they count only beside a relay's own report.
+//! Describes the subscriptions. Anyone can send any cursor, so they count only beside a relay's own report.
 
 use super::health::Check;
-use super::{BUSY_MS, SETTLE_MS, stored};
-use crate::state::State;
-use crate::values::{SINGLE_USE, ServerValue};
-use std::collections::BTreeSet;
-use std::ops::RangeInclusive;
+use super::{BUSY_MS, SETTLE_MS};
 
-/// One for each subscriber that the firehose admits. The lowest are kept, because they rule out a rollback.
-const CURSORS_MAX: usize = 1_024;
-
-/// The cursors of the accepted subscriptions since startup.
-#[derive(Debug, Clone, Default)]
-pub struct Cursors(BTreeSet<u64>);
-
-impl Cursors {
-    /// Takes a subscription's cursor, or 0 if it has none.
-    pub fn add(&mut self, cursor: u64) {
-        self.0.insert(cursor);
-        if self.0.len() > CURSORS_MAX {
-            self.0.pop_last();
-        }
-    }
-
-    /// Whether a subscriber had read nothing before.
-    pub(super) fn has_newcomer(&self) -> bool {
-        self.0.contains(&0)
-    }
-
-    /// The lowest cursor in `range` from which a subscriber has resumed.
-    pub(super) fn lowest_in(&self, range: RangeInclusive<u64>) -> Option<u64> {
-        self.0.range(1..).copied().find(|cursor| range.contains(cursor))
-    }
-}
-
-/// Holds the highest number at a startup since which the relay has not resumed.
-pub(super) fn resume_name(url: &str) -> String {
-    format!("{SINGLE_USE}relay-resume.{url}")
-}
-
-/// The values to store before a subscription with this cursor is sent an event, because it may be an awaited relay's.
-#[must_use]
-pub fn resumed(state: &State, cursor: u64) -> Vec<ServerValue> {
-    let prefix = resume_name("");
-    let awaited = state.values.with_prefix(&prefix, state.newest);
-    awaited
-        .filter(|value| stored::read(state, &value.name).is_some_and(|entry| (1..=entry.number).contains(&cursor)))
-        .filter_map(|value| stored::delete(state, value.name.clone()))
-        .collect()
+/// What the firehose can have sent since startup.
+#[derive(Debug, Clone, Copy)]
+pub struct Sent {
+    /// The lowest cursor from which it has replayed events, or `u64::MAX`.
+    pub replayed_after: u64,
+    /// The count of subscriptions without a cursor.
+    pub joins: u64,
 }
 
 /// Schedules the checks of whether a cursor that got `FutureCursor` was a relay's.

@@ -174,7 +174,7 @@ impl Leader {
     }
 
     async fn subscribe(&self, client: &str, cursor: Option<u64>) -> Option<Reply> {
-        match Subscriber::begin(&self.context, client.parse().ok()?, cursor).await {
+        match Subscriber::begin(&self.context, client.parse().ok()?, cursor) {
             Ok(subscriber) => {
                 let id = self.context.draw();
                 let cursor = cursor.or(subscriber.cursor());

@@ -13,7 +13,7 @@ use crate::services::Services;
 use highwater_base::{Clock, Lock as _, Random};
 use highwater_host::Host;
 use highwater_pds::names::Zone;
-use highwater_pds::relay::subscriptions::Cursors;
+use highwater_pds::relay::subscriptions::Sent;
 use lru::LruCache;
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -59,7 +59,7 @@ pub struct Context {
     /// The addresses of firehose subscribers.
     pub(crate) subscriber_addresses: SubscriberAddresses,
     pub(crate) joins_without_cursor: AtomicU64,
-    pub(crate) cursors: Mutex<Cursors>,
+    pub(crate) replayed_after: AtomicU64,
     pub(crate) future_cursor: AtomicU64,
     /// The memory budget for request bodies, in KiB.
     pub(crate) bodies: Pool,
@@ -114,7 +114,7 @@ impl Context {
             permits: Permits::new(options.stream.subscribers_max, options.stream.subscribers_per_address_max),
             subscriber_addresses: SubscriberAddresses::default(),
             joins_without_cursor: AtomicU64::new(0),
-            cursors: Mutex::default(),
+            replayed_after: AtomicU64::new(u64::MAX),
             future_cursor: AtomicU64::new(0),
             limits: Limits::new(options.rates.clone()),
             uploads: Pool::new(options.uploads_max, "uploads"),
@@ -166,10 +166,10 @@ impl Context {
         self.joins_without_cursor.load(Ordering::Acquire)
     }
 
-    /// The cursors of the accepted subscriptions so far.
+    /// What the firehose can have sent so far.
     #[must_use]
-    pub fn cursors(&self) -> Cursors {
-        self.cursors.locked().clone()
+    pub fn sent(&self) -> Sent {
+        Sent { replayed_after: self.replayed_after.load(Ordering::Acquire), joins: self.joins_without_cursor() }
     }
 
     /// The last cursor that got `FutureCursor`, or 0.

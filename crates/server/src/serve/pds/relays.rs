@@ -18,7 +18,7 @@ use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
 use highwater_pds::relay::subscriptions::FutureChecks;
-use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction};
+use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction, rollback};
 use highwater_pds::{AccountId, Fact};
 use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
@@ -75,9 +75,13 @@ pub struct Relays {
     probing: Mutex<()>,
 }
 
-/// Records, once, which relays may have read from an earlier release or a replaced server.
+/// Records, once, which relays may have read from an earlier release or a replaced server, and the events
+/// from before each was configured or the data was restored.
 pub(super) fn start_tracking(host: &Host, urls: &[String], has_sent: bool) {
-    let values = host.state(|state| introduction::start_tracking(state, urls, has_sent));
+    let mut values = host.state(|state| introduction::start_tracking(state, urls, has_sent));
+    for url in urls {
+        values.extend(host.state(|state| Health::load(state, url).unstored_exemption(state, url)));
+    }
     if !values.is_empty()
         && let Err(error) = host.store_values(values)
     {
@@ -85,16 +89,27 @@ pub(super) fn start_tracking(host: &Host, urls: &[String], has_sent: bool) {
     }
 }
 
+fn load_health(host: &Host, url: &str, now: u64) -> Health {
+    let mut health = host.state(|state| Health::load(state, url));
+    if rehearsal::check().is_ok() {
+        health.resume(now, |cursor| {
+            host.event_time_after(cursor).map_or(0, |at| host.now().0.saturating_sub(at.0) / 1_000)
+        });
+    }
+    health
+}
+
 impl Relays {
     pub fn new(settings: &PdsSettings, host: Host, public_url: &str, data: &Path) -> Self {
         let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
         let monitor =
             host.state(|state| Monitor::new(state.sequence.ceiling(), settings.check_on_boot, state.poke_pending));
+        let clock = SystemClock::new();
         let relay = |url: &String| Relay {
             url: url.clone(),
             state: RelayState {
                 monitor: monitor.clone(),
-                health: host.state(|state| Health::load(state, url)),
+                health: load_health(&host, url, clock.monotonic()),
                 ..RelayState::default()
             }
             .into(),
@@ -107,7 +122,7 @@ impl Relays {
             hostname: public_url.rsplit('/').next().unwrap_or_default().to_owned(),
             check_on_boot: settings.check_on_boot && !settings.relays.is_empty(),
             client: Client::new(options).map_err(Arc::new),
-            clock: SystemClock::new(),
+            clock,
             probing: Mutex::default(),
         }
     }
@@ -127,7 +142,6 @@ impl Relays {
     }
 
     fn tick(&self, relay: &Relay, context: &Context) {
-        self.track_resumption(relay, context);
         self.check_future_cursor(relay, context);
         let probing = self.probing.locked();
         // Read first, so that every counted subscription is already among the subscribers.
@@ -162,6 +176,7 @@ impl Relays {
             let response = self.host_status(relay);
             let afterwards = self.local(local.subscribed);
             let mut state = relay.lock_state();
+            self.host.state(|pds| state.health.expect_accounts(pds));
             state.health.subscriber_checked(afterwards, None, response.check());
             state.health.introduction().checked(afterwards, response.check());
         } else {
@@ -197,14 +212,17 @@ impl Relays {
         relay.lock_state().health.subscriber_checked(local, Some(cursor), response.check());
     }
 
-    fn track_resumption(&self, relay: &Relay, context: &Context) {
-        let mut relay_state = relay.lock_state();
-        let value = self.host.state(|state| relay_state.health.track_resumption(state, &relay.url, &context.cursors()));
-        drop(relay_state);
-        if let Some(value) = value {
-            // The next tick repeats a write that fails, and the status already shows a failing disk.
-            drop(self.host.store_values(vec![value]));
-        }
+    /// The relay's cursor, if lookups show that it has skipped commits because of a rollback.
+    fn find_rollback(&self, relay: &Relay, response: &HostStatus) -> Option<u64> {
+        let events = relay.lock_state().health.events_to_verify(response.check())?;
+        let cursor = *events.end();
+        let accounts = self.host.state(|state| Introduction::default().owed_accounts(state));
+        let look_up = |account| {
+            let read_row = || self.host.state(|state| state.accounts.get(&account).cloned());
+            let lookup = self.repo_status(relay, read_row()?.did.as_str()).ok()?;
+            Some((lookup, read_row()?.head.map(|head| head.rev)))
+        };
+        rollback::is_confirmed(&self.host.first_commits(events), &accounts, look_up).then_some(cursor)
     }
 
     /// Tells a resting or unreported cursor from a stall without sending an event.
@@ -266,7 +284,7 @@ impl Relays {
             return;
         }
         let now = self.clock.monotonic();
-        if !relay.lock_state().health.is_prompted() {
+        if !relay.lock_state().health.is_idle() {
             return relay.lock_state().health.probed(now, before);
         }
         // A stranger may have caused this event, so it begins a fault at no relay.
@@ -315,13 +333,17 @@ impl Relays {
     /// Calls `getHostStatus`. Returns whether to request a crawl, which only a check that the monitor scheduled does.
     fn check(&self, relay: &Relay, context: &Context, local: Local, is_scheduled: bool) -> bool {
         let response = self.host_status(relay);
+        let rollback = self.find_rollback(relay, &response);
         let mut relay_state = relay.lock_state();
         self.host.state(|state| relay_state.health.expect_accounts(state));
         drop(relay_state);
-        let cursors = context.cursors();
+        let sent = context.sent();
         let (afterwards, newest) = self.after_response(local, &response);
         let apply = |health: &mut Health| {
-            self.host.state(|state| health.observe(state, &cursors, response.check()));
+            if let Some(cursor) = rollback {
+                health.found_rollback(cursor);
+            }
+            self.host.state(|state| health.observe(state, sent, response.check()));
             health.checked(afterwards, newest, response.check());
         };
         // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.

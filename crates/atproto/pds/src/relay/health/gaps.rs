@@ -5,15 +5,16 @@
 
 use super::{Check, Health, Verdict};
 use crate::relay::Local;
-use crate::relay::subscriptions::Cursors;
+use crate::relay::subscriptions::Sent;
 use crate::state::State;
+use std::ops::RangeInclusive;
 
 impl Health {
     /// Compares a response with what the firehose can have sent. [`Self::checked`] must follow.
-    pub fn observe(&mut self, state: &State, cursors: &Cursors, check: Check<'_>) {
+    pub fn observe(&mut self, state: &State, sent: Sent, check: Check<'_>) {
         let oldest = state.events.oldest().filter(|oldest| oldest.ordinal > 0);
         let expired_through = oldest.map_or(0, |oldest| oldest.seq.0.saturating_sub(1));
-        self.observe_firehose(state, expired_through, cursors, check);
+        self.observe_firehose(state, expired_through, sent, check);
     }
 
     /// Counts the accounts that the relay should have. Call it before reading the newest event for [`Self::checked`].
@@ -21,14 +22,8 @@ impl Health {
         self.introduction.expect_accounts(crate::boot::live(state).count() as u64, state.sequence.durable);
     }
 
-    pub(crate) fn observe_firehose(
-        &mut self,
-        state: &State,
-        expired_through: u64,
-        cursors: &Cursors,
-        check: Check<'_>,
-    ) {
-        let (status, Some(cursor)) = check.status_and_cursor() else { return };
+    pub(crate) fn observe_firehose(&mut self, state: &State, expired_through: u64, sent: Sent, check: Check<'_>) {
+        let (_, Some(cursor)) = check.status_and_cursor() else { return };
         if cursor > state.sequence.ceiling() {
             return;
         }
@@ -36,14 +31,30 @@ impl Health {
             self.introduction.missed_events();
         }
         self.note_lost_data(check);
-        self.find_skipped_events(cursors, cursor);
-        // The relay says that it is connected, and a subscription began where it stood. So that is no stranger's.
-        let stood_at = self.cursor.seq().unwrap_or(cursor).min(cursor);
-        let has_resumed =
-            matches!(status, Some("active" | "throttled")) && cursors.lowest_in(stood_at..=cursor).is_some();
-        if has_resumed && (self.ahead_at.is_some() || cursor < self.needed && self.fault().is_none()) {
-            self.allow_faults();
+        let passed = self.startup_seq.take_if(|seq| cursor > *seq);
+        if self.ahead_at.is_some() || passed.is_none_or(|seq| sent.replayed_after <= seq) {
+            return;
         }
+        if sent.joins == 0 {
+            // No subscriber was sent the first event since startup, so only a lost run can have given this cursor.
+            self.found_rollback(cursor.min(sent.replayed_after));
+        } else {
+            // It can have read only without its cursor, so it has lost its data.
+            self.introduction.missed_events();
+        }
+    }
+
+    /// The events around the startup that a reported cursor has newly passed. Before [`Self::observe`], the caller
+    /// gives their commits to [`crate::relay::rollback::is_confirmed`].
+    #[must_use]
+    pub fn events_to_verify(&self, check: Check<'_>) -> Option<RangeInclusive<u64>> {
+        let (last, cursor) = self.cursor.seq().zip(check.status_and_cursor().1)?;
+        (last < cursor && self.startup_seq.is_some() && self.ahead_at.is_none()).then(|| last + 1..=cursor)
+    }
+
+    /// The relay has skipped events up to `cursor`, because a lost run had used their numbers.
+    pub fn found_rollback(&mut self, cursor: u64) {
+        self.ahead_at = self.ahead_at.max(Some(cursor));
     }
 
     /// Takes a check that a subscriber prompted. `rejected` is its cursor, if that got `FutureCursor`. It may be a
@@ -68,26 +79,7 @@ impl Health {
         let (_, cursor) = check.status_and_cursor();
         let count = if let Check::Reported(report) = check { report.accounts } else { None };
         if self.introduction.is_new() || self.introduction.has_lost_data(cursor, count) {
-            self.resume_max = None;
-        }
-    }
-
-    pub(super) fn note_resumption(&mut self, cursors: &Cursors) {
-        self.resume_max = self.resume_max.filter(|max| cursors.lowest_in(1..=*max).is_none());
-    }
-
-    /// A relay that has a cursor subscribes with it. So one that is past a startup without having resumed from before
-    /// it got its cursor from a run that was lost.
-    fn find_skipped_events(&mut self, cursors: &Cursors, cursor: u64) {
-        self.note_resumption(cursors);
-        let Some(max) = self.resume_max else { return };
-        let resumed_at = cursors.lowest_in(1..=cursor);
-        let reads_without_resuming =
-            resumed_at.is_none() && self.cursor.seq().is_some_and(|last| max < last && last < cursor);
-        if cursors.has_newcomer() && reads_without_resuming {
-            self.resume_max = None;
-        } else if cursor > max && (resumed_at.is_some() || !cursors.has_newcomer()) {
-            self.ahead_at = self.ahead_at.or(resumed_at).or(Some(cursor));
+            self.startup_seq = None;
         }
     }
 

@@ -1,10 +1,10 @@
 //! Stores the verdict on a relay, so that it outlasts a restart or a change of leader.
 
-use super::{Cause, Cursor, Doubt, Health, Phase, Verdict};
+use super::{Cause, Cursor, Doubt, Health, LAG_MS, Phase, STALL_MS, Verdict, Wait};
+use crate::relay::SETTLE_MS;
 use crate::relay::cursors::{cursor_name, stored_cursor};
 use crate::relay::introduction::Introduction;
 use crate::relay::stored::{self, Entry};
-use crate::relay::subscriptions::{Cursors, resume_name};
 use crate::state::State;
 use crate::values::{SINGLE_USE, ServerValue};
 
@@ -16,6 +16,10 @@ fn ahead_name(url: &str) -> String {
 /// Holds the evidence of a rollback that is not yet a fault. A relay that got `FutureCursor` does not dial again.
 fn future_name(url: &str) -> String {
     format!("{SINGLE_USE}relay-future.{url}")
+}
+
+fn exempt_name(url: &str) -> String {
+    format!("{SINGLE_USE}relay-exempt.{url}")
 }
 
 fn stored_ahead(state: &State, url: &str) -> Option<u64> {
@@ -34,16 +38,13 @@ impl Health {
             "banned" => Verdict::Banned,
             "unread" if confirmed > 0 => Verdict::Stalled,
             "unread" | "unanswered" => Verdict::Unanswered,
-            "still" if confirmed < newest => Verdict::Still,
             "inherited" if number == newest => Verdict::Unknown(Doubt::Inherited),
             "silent" if confirmed < newest => Verdict::Unknown(Doubt::Unreported),
             _ if confirmed < newest => Verdict::Behind,
             "unreported" if newest > 0 => Verdict::Unknown(Doubt::Unreported),
             _ => Verdict::Current,
         };
-        let cursor = if verdict == Verdict::Still && confirmed == 0 {
-            Cursor::Exact(0)
-        } else if matches!(word, "assumed" | "unreported") || confirmed == 0 {
+        let cursor = if matches!(word, "assumed" | "unreported") || confirmed == 0 {
             Cursor::Unreported
         } else {
             // Lookups may have confirmed the events, so the relay's cursor can still come to rest here.
@@ -52,13 +53,9 @@ impl Health {
         let future = stored::read(state, &future_name(url));
         let ahead = stored_ahead(state, url);
         let withheld = future.filter(|entry| entry.word == "ahead").map(|entry| entry.number);
-        let cause = match verdict {
-            _ if ahead.is_none() && withheld.is_some() => Cause::Subscriber,
-            Verdict::Still => Cause::Server,
-            _ => Cause::None,
-        };
-        let earlier_startup = stored::read(state, &resume_name(url)).map(|entry| entry.number);
-        let needs_check = confirmed < newest || verdict == Verdict::Banned || earlier_startup.is_some();
+        let cause = if ahead.is_none() && withheld.is_some() { Cause::Subscriber } else { Cause::None };
+        let exempt = stored::read(state, &exempt_name(url)).or_else(|| stored_cursor(state, url));
+        let needs_check = confirmed < newest || verdict == Verdict::Banned;
         Self {
             verdict,
             cursor,
@@ -66,13 +63,26 @@ impl Health {
             needed: newest,
             ahead_at: ahead.or(withheld),
             cause,
-            resume_max: cursor
-                .seq()
-                .filter(|seq| *seq > 0)
-                .map(|_| earlier_startup.unwrap_or(state.sequence.ceiling())),
+            startup_seq: cursor.seq().map(|_| state.sequence.ceiling()),
+            exempt_through: exempt.map_or(newest, |entry| entry.number.max(number)),
             phase: if needs_check { Phase::Unchecked } else { Phase::Quiet },
             introduction: Introduction::load(state, url),
             ..Self::default()
+        }
+    }
+
+    /// After [`Self::load`], continues the wait for an unconfirmed write from its stored time. It schedules no call.
+    /// `age_ms_after` gives the age of the first event after a cursor.
+    pub fn resume(&mut self, now: u64, age_ms_after: impl FnOnce(u64) -> u64) {
+        if self.exempt_through >= self.newest {
+            return;
+        }
+        // The relay needs a moment to reconnect, and two checks show whether its cursor moves.
+        let due = now + STALL_MS.saturating_sub(age_ms_after(self.exempt_through)).max(SETTLE_MS);
+        self.wait = Some(Wait { move_due: due + SETTLE_MS, event: self.needed, event_due: now + LAG_MS });
+        self.cause = Cause::EarlierWrite;
+        if matches!(self.verdict, Verdict::Unknown(_)) {
+            self.verdict = Verdict::Behind;
         }
     }
 
@@ -91,17 +101,17 @@ impl Health {
         }
     }
 
-    /// Takes the subscriptions so far, and returns the change to the record that the relay has yet to resume. Store it
-    /// at once, because a subscription deletes that record. A startup without events needs none.
-    pub fn track_resumption(&mut self, state: &State, url: &str, cursors: &Cursors) -> Option<ServerValue> {
-        self.note_resumption(cursors);
-        match self.resume_max.filter(|max| *max < state.sequence.durable) {
-            Some(number) => stored::change(state, resume_name(url), Entry { word: "awaited", number }),
-            None => stored::delete(state, resume_name(url)),
-        }
+    /// The last event that needs no check, if it must still be stored. Store it at startup, before any write.
+    #[must_use]
+    pub fn unstored_exemption(&self, state: &State, url: &str) -> Option<ServerValue> {
+        let is_exempt = self.is_prompted() || self.verdict == Verdict::Unknown(Doubt::Unreported);
+        let number = if is_exempt { self.newest } else { self.exempt_through };
+        let name = exempt_name(url);
+        let is_stored = stored::read(state, &name).is_some_and(|entry| !is_exempt || entry.number >= number);
+        stored::change(state, name, Entry { word: "through", number }).filter(|_| !is_stored)
     }
 
-    /// Everything else that must still be stored for [`Self::load`].
+    /// Everything that must still be stored for [`Self::load`].
     #[must_use]
     pub fn unstored_values(&self, state: &State, url: &str) -> Vec<ServerValue> {
         let known = self.cursor.seq().unwrap_or(0);
@@ -116,19 +126,21 @@ impl Health {
             }
             Verdict::Unknown(Doubt::Unreported) => ("unreported", self.newest),
             Verdict::Current => (reading, self.newest),
-            Verdict::Still | Verdict::Asking { .. } if !self.is_prompted() && self.cursor.seq().is_some() => {
-                ("still", known)
+            Verdict::Behind | Verdict::Asking { .. } | Verdict::Unknown(Doubt::Unverifiable | Doubt::Unconfirmed) => {
+                (reading, known)
             }
-            Verdict::Behind
-            | Verdict::Still
-            | Verdict::Asking { .. }
-            | Verdict::Unknown(Doubt::Unverifiable | Doubt::Unconfirmed) => (reading, known),
         };
         let cursor = stored::change(state, cursor_name(url), Entry { word, number });
         let future = self.unstored_future(state, url);
-        [self.unstored(state, url), future, cursor, self.introduction.unstored(state, url)]
-            .into_iter()
-            .flatten()
-            .collect()
+        [
+            self.unstored(state, url),
+            future,
+            cursor,
+            self.introduction.unstored(state, url),
+            self.unstored_exemption(state, url),
+        ]
+        .into_iter()
+        .flatten()
+        .collect()
     }
 }

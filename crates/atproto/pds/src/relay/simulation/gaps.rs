@@ -16,6 +16,7 @@ impl World {
 
     /// Restarts without three events that the relay has read, and returns its cursor.
     fn roll_back(&mut self) -> u64 {
+        self.relay.revs.insert(0, Tid::after(None, 2 * self.events.len() as u64 + 1, 0));
         self.relay.cursor = self.events.len() + 3;
         self.relay.reported = self.relay.cursor;
         self.restart();
@@ -151,13 +152,20 @@ fn overtaken_rollback_is_found_despite_strangers_and_restarts() {
             let (mut world, mut random) = with_reading_relay(seed, 130);
             world.relay.condition = absence;
             let cursor = world.roll_back();
-            world.subscribe_stranger([None, Some(0)][random.below(2) as usize]);
-            world.write(5);
+            world.subscribe_stranger([None, Some(0), Some(1)][random.below(3) as usize]);
+            world.write(3);
+            world.send(1, false);
+            world.send(1, false);
             world.run(1 + random.below(20), &mut random);
             world.disturb(&mut random);
             world.relay.condition = Condition::Up;
             world.run(70, &mut random);
-            assert_eq!(world.health.fault(), Some(Fault::Ahead(cursor)), "{absence:?}, seed {seed}");
+            // The relay may have read on before its first check.
+            let first_report = |at| (cursor..=cursor + 2).contains(&at);
+            assert!(
+                matches!(world.health.fault(), Some(Fault::Ahead(at)) if first_report(at)),
+                "{absence:?}, seed {seed}"
+            );
         }
     }
 }
@@ -190,12 +198,59 @@ fn future_cursor_during_an_outage_shows_only_what_the_relay_reports() {
     }
 }
 
+/// Regression: a value that an older release had left in place made the relay seem ahead.
 #[test]
-fn absent_relay_matches_the_golden_file() {
+fn retired_values_cause_no_fault() {
     let (mut world, mut random) = with_reading_relay(0, 130);
-    world.relay.condition = Condition::Down;
+    assert_eq!(world.stored_line("once.relay-exempt."), include_str!("../../../golden/relay-exempt-1.txt"));
+    world.write(5);
+    world.run(70, &mut random);
+    for line in include_str!("../../../golden/relay-absent-1.txt").lines() {
+        let (name, text) = line.split_once(' ').unwrap();
+        let value = crate::values::ServerValue { name: name.into(), bytes: text.into(), expires: None };
+        world.state.values.set(&value, world.state.newest);
+    }
     world.restart();
     world.write(1);
-    world.run(10, &mut random);
-    assert_eq!(world.stored_line("once.relay-"), include_str!("../../../golden/relay-absent-1.txt"));
+    world.run(130, &mut random);
+    assert_eq!((world.health.fault(), world.health.notice()), (None, None));
+}
+
+/// Regression: a stranger's cursor from before the rollback hid the skipped posts.
+#[test]
+fn skipped_posts_are_a_rollback_only_beside_a_lost_revision() {
+    for writer in [0, 1] {
+        for is_rolled_back in [false, true] {
+            let (mut world, mut random) = with_reading_relay(0, 130);
+            let cursor = is_rolled_back.then(|| world.roll_back());
+            world.relay.unresolved.insert(writer);
+            world.restart();
+            world.subscribe_stranger(Some(1));
+            for _ in 0..3 {
+                world.send(writer, false);
+            }
+            world.run(130, &mut random);
+            assert_eq!(world.health.fault(), cursor.map(Fault::Ahead), "{writer}");
+        }
+    }
+}
+
+/// Regression: posts restored the relay's cursor and most of its count before any check succeeded.
+#[test]
+fn wiped_relay_hears_of_every_account_despite_failed_checks() {
+    for (restarts, writers) in [(true, ACCOUNTS), (false, ACCOUNTS - 1)] {
+        let (mut world, mut random) = with_reading_relay(0, 130);
+        if restarts {
+            world.restart();
+        }
+        world.relay = Relay { knows_host: true, condition: Condition::WithoutMethods, ..Relay::default() };
+        for account in 0..writers {
+            world.run(1, &mut random);
+            world.send(account, false);
+        }
+        world.run(10, &mut random);
+        world.relay.condition = Condition::Up;
+        world.run(130, &mut random);
+        assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS), "{restarts}");
+    }
 }

@@ -55,7 +55,7 @@ fn absent_relay_is_a_notice_from_an_upgrade_until_a_write() {
             world.send(0, false);
             world.restart();
             world.run(70, &mut random);
-            assert_eq!((world.health.fault(), world.is_reported()), (None, true));
+            assert_eq!((world.health.fault(), world.is_reported()), (Some(Fault::Unread), true));
         }
     }
 }
@@ -78,25 +78,25 @@ fn relay_without_the_method_stays_healthy_across_a_restart() {
 #[test]
 fn stranger_with_a_cursor_neither_begins_nor_ends_a_fault() {
     use Condition::{Down, GaveUp, Removed, Throttled, Up};
-    for (before, seconds, fault) in [(Up, 1, None), (Down, 1, None), (Down, 130, Some(Fault::Unread))] {
+    for (before, seconds) in [(Up, 1), (Down, 1), (Down, 130)] {
         for after in [Up, Throttled, GaveUp, Down, Removed] {
-            let (mut world, mut random) = with_reading_relay(0, 130);
-            world.relay.condition = before;
-            world.send(0, false);
-            world.run(seconds, &mut random);
-            world.relay.condition = after;
-            world.restart();
-            for second in 0..400 {
-                world.has_stranger = second > 100;
-                world.run(1, &mut random);
-                // A relay that reconnects and catches up ends its own fault, at the first check.
-                let has_recovered = after == Up && second >= 5;
-                let stall = (before == Down && after == Throttled && second >= 65).then_some(Fault::Unread);
-                assert_eq!(
-                    world.health.fault(),
-                    fault.filter(|_| !has_recovered).or(stall),
-                    "{before:?}, then {after:?}"
-                );
+            for stranger_from in [0, 100, 400] {
+                let (mut world, mut random) = with_reading_relay(0, 130);
+                world.relay.condition = before;
+                world.send(0, false);
+                world.run(seconds, &mut random);
+                world.relay.condition = after;
+                world.restart();
+                for second in 0..400 {
+                    world.has_stranger = second >= stranger_from;
+                    world.run(1, &mut random);
+                    // A relay that reconnects and catches up ends its own fault, at the first check.
+                    let has_confirmed = (after == Up || (before, after) == (Up, Throttled)) && second >= 5;
+                    // A cursor is judged at the first check after the deadline.
+                    let due = if after == Throttled { 66 } else { 64 };
+                    let fault = (seconds + second >= due && !has_confirmed).then_some(Fault::Unread);
+                    assert_eq!(world.health.fault(), fault, "{before:?}, then {after:?}, {stranger_from} {second}");
+                }
             }
         }
     }
@@ -148,5 +148,41 @@ fn stranger_without_a_cursor_begins_no_fault() {
             world.run(130, &mut random);
             assert_eq!(world.health.fault(), Some(Fault::Unread));
         }
+    }
+}
+
+/// Regression: each restart began the minute again, and a stranger at the relay's cursor decided the verdict.
+#[test]
+fn unconfirmed_write_is_a_fault_despite_restarts_and_strangers() {
+    for condition in [Condition::Throttled, Condition::CutOff, Condition::Down] {
+        for (has_stranger, keeps_writing) in [(false, false), (true, false), (false, true)] {
+            let (mut world, mut random) = with_reading_relay(0, 130);
+            world.relay.condition = condition;
+            world.send(0, false);
+            for fault in [None, None, Some(Fault::Unread), Some(Fault::Unread)] {
+                world.restart();
+                if has_stranger {
+                    world.subscribe_stranger(Some(world.relay.cursor as u64));
+                }
+                if keeps_writing {
+                    world.send(0, false);
+                }
+                world.run(25, &mut random);
+                assert_eq!(world.health.fault(), fault, "{condition:?} {has_stranger} {keeps_writing}");
+                assert_eq!(world.is_idle, !keeps_writing);
+            }
+        }
+    }
+}
+
+#[test]
+fn startup_without_an_unconfirmed_write_makes_no_request() {
+    for (mut world, mut random) in [with_reading_relay(0, 130), with_new_relay(0, Condition::CutOff)] {
+        world.requests = 0;
+        for _ in 0..2 {
+            world.restart();
+            world.run(700, &mut random);
+        }
+        assert_eq!((world.requests, world.health.fault()), (0, None));
     }
 }

@@ -127,11 +127,86 @@ fn compare_part(
                       else. If this is no copy, run `highwater backup take-over`";
         Error::partition(&id.owner().to_string(), format!("{why}. {advice}"))
     };
-    let Some(export) = source.pin(id).map_err(|why| unavailable(&why))? else {
+    // An unused PDS has a checkpoint on every node but its leader, so either side may have only a position.
+    let has_files = !part.files.is_empty() || !part.pages.is_empty();
+    let export = if has_files { source.pin(id).map_err(|why| unavailable(&why))? } else { None };
+    let Some(export) = export else {
         let own = source.position(id).map_err(|why| unavailable(&why))?;
         return Ok(if own.is_rolled_back_from(&position.to_actual()) { Writes::Lacking } else { Writes::All });
     };
     let own = export_meta(id, &*export).map_err(|why| unavailable(&why))?;
     let Some(saved) = saved_meta(bucket, history, id, part)? else { return Ok(Writes::Unknown) };
     Ok(if contains_log(id, saved, own) { Writes::All } else { Writes::Lacking })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::Unavailable;
+    use crate::api::offsite::{OffsiteStatus, Origin, Position};
+    use crate::offsite::source::Pinned;
+    use highwater_base::Millis;
+    use highwater_cluster::Topology;
+    use highwater_disk::SimDisk;
+    use highwater_store::Folder;
+    use std::sync::Arc;
+
+    struct AtPosition(Position);
+
+    impl Source for AtPosition {
+        fn position(&mut self, _: PartitionId) -> Result<Position, Unavailable> {
+            Ok(self.0)
+        }
+
+        fn pin(&mut self, _: PartitionId) -> Pinned {
+            unreachable!("the backup has no checkpoint to compare one with")
+        }
+
+        fn monotonic(&self) -> u64 {
+            0
+        }
+
+        fn wall(&self) -> Millis {
+            Millis(0)
+        }
+
+        fn draw(&mut self) -> u64 {
+            0
+        }
+
+        fn term(&mut self) -> Option<u64> {
+            None
+        }
+
+        fn topology(&self) -> Arc<Topology> {
+            unreachable!("one partition is compared")
+        }
+
+        fn looks_restored(&self) -> bool {
+            false
+        }
+
+        fn is_corrupt(&mut self, _: PartitionId) -> Result<bool, Unavailable> {
+            Ok(false)
+        }
+
+        fn may_have_outbox(&mut self) -> bool {
+            false
+        }
+
+        fn report(&mut self, _: OffsiteStatus) {}
+    }
+
+    /// Regression: a moved cluster was taken for a copy if its uploader had led the PDS before the move, but not after it.
+    #[test]
+    fn unused_pds_is_compared_by_position() {
+        let bucket = Bucket::new(Arc::new(Folder::new(Arc::new(SimDisk::new(1)), "/b")), None);
+        let at =
+            |term, applied| Position { origin: Origin { term, ..Origin::default() }, applied, ..Position::default() };
+        let part = Part { position: Some(at(2, 5)), ..Part::default() };
+        for (own, expected) in [(at(3, 6), Writes::All), (at(3, 4), Writes::Lacking)] {
+            let writes = compare_part(&bucket, History::default(), PartitionId::Pds, &part, &mut AtPosition(own));
+            assert_eq!(writes.unwrap(), expected);
+        }
+    }
 }

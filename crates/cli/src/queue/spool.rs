@@ -8,7 +8,7 @@ use highwater_client::queue::{Body, Method, NewMessage, Queues, segment};
 use highwater_disk::OsDisk;
 use highwater_node::handle::cluster::ClusterStatus;
 use highwater_node::handle::queues::DivergedCopy;
-use highwater_node::problems::ADD_WITNESS;
+use highwater_node::problems::{ADD_WITNESS, losses};
 use highwater_queue::Content;
 use serde_json::{Value, json};
 use std::path::Path;
@@ -50,8 +50,16 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
 
 fn print_guarantee(queues: &Queues, replicas: u8, sync: u8) {
     let guarantee = durability_guarantee(replicas, sync);
-    let lacks_witness = if replicas == 2 { needs_witness(queues) } else { Some(false) };
+    let status = if replicas > 1 { cluster_status(queues) } else { None };
+    let lacks_witness = if replicas == 2 { status.as_ref().map(ClusterStatus::needs_witness) } else { Some(false) };
     let subject = match lacks_witness {
+        Some(false) if status.as_ref().is_some_and(is_majority_at_risk) => {
+            return eprintln!(
+                "A spool needs a majority of the control group, which cannot lose another node now. The spool would then \
+                 reject sends and receives; see `highwater cluster status`.\n\
+                 If a node is lost once the cluster is healthy, {guarantee}."
+            );
+        }
         Some(false) => return eprintln!("If a node is lost, {guarantee}."),
         Some(true) => "This cluster has only two nodes, so",
         None => "If the cluster has only two nodes,",
@@ -64,9 +72,21 @@ fn print_guarantee(queues: &Queues, replicas: u8, sync: u8) {
 }
 
 /// `None` if the status, which needs an admin key and listener, cannot be read. That is no failure of the command.
-fn needs_witness(queues: &Queues) -> Option<bool> {
+fn cluster_status(queues: &Queues) -> Option<ClusterStatus> {
     let status = queues.get(crate::cluster::status::PATH).ok()?;
-    Some(response::parse::<ClusterStatus>(&status).ok()?.needs_witness())
+    response::parse(&status).ok()
+}
+
+/// Whether `if_lost` predicts that the loss of some node stops the control group.
+fn is_majority_at_risk(status: &ClusterStatus) -> bool {
+    // The list of losses has a limit, which spools could fill.
+    let mut status = status.clone();
+    status.spools.clear();
+    status
+        .nodes
+        .iter()
+        .flat_map(|node| losses(&status, &[node.id]))
+        .any(|loss| loss.scope == "control" && loss.stops_writes)
 }
 
 fn durability_guarantee(replicas: u8, sync: u8) -> &'static str {

@@ -53,6 +53,16 @@ fn lose_a_node(data_nodes: usize, witnesses: usize) {
         assert_eq!([loss["stops_writes"] == true, loss["effect"] == "writes_wait"], [waits; 2], "{name}: {loss}");
         assert_eq!(loss.is_null(), !waits && !may_have_lost, "{name}: {loss}");
     });
+
+    // Regression: `spool create` promised that writes continue, although the next loss would end the majority.
+    if data_nodes == 3 {
+        let is_critical =
+            || api.get("admin/cluster")["nodes"][0]["if_lost"].to_string().contains("control group would");
+        wait_for("the prediction", || is_critical().then_some(()));
+        let created = lab.run(1, &["spool", "create", "new", "--replicas", "2", "--sync", "0"]);
+        assert!(!created.stderr.contains("If a node is lost, writes continue"), "{}", created.stderr);
+        created.fails(0, &["cannot lose another node"]);
+    }
 }
 
 #[test]

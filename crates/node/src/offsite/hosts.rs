@@ -1,6 +1,7 @@
 //! Reads the markers with which releases without [ownership records](super::record) noted a single server's host. A
 //! restore names the changes that they show, and the first record takes its host from the last one.
 
+use super::point::Run;
 use super::writer::{NUMBER_MAX, history_name};
 use crate::api::offsite::History;
 use highwater_base::Millis;
@@ -15,7 +16,15 @@ pub(super) struct Arrival {
 }
 
 impl Arrival {
-    fn parse(name: &str) -> Option<Self> {
+    pub fn host(&self) -> Option<u64> {
+        u64::from_str_radix(&self.host_hash, 16).ok()
+    }
+
+    pub fn is_of(&self, run: &Run) -> bool {
+        (self.after, self.at.0) == (run.after, run.began_ms)
+    }
+
+    pub fn parse(name: &str) -> Option<Self> {
         let [after, at_ms, host_hash] = Vec::from_iter(name.split('-'))[..] else { return None };
         let at = Millis(at_ms.parse().ok().filter(|at_ms| *at_ms <= NUMBER_MAX)?);
         let arrival = Self { after: after.parse().ok()?, at, host_hash: host_hash.to_owned() };
@@ -37,11 +46,10 @@ pub(super) fn changes<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Arrival> 
 
 /// Whether one of these markers names the host with this hash.
 pub(super) fn contains<'a>(names: impl Iterator<Item = &'a str>, host: u64) -> bool {
-    names.filter_map(Arrival::parse).any(|arrival| u64::from_str_radix(&arrival.host_hash, 16) == Ok(host))
+    names.filter_map(Arrival::parse).any(|arrival| arrival.host() == Some(host))
 }
 
 /// The hash of the newest arrival's host, among the names of these markers.
 pub(super) fn last_host<'a>(names: impl Iterator<Item = &'a str>) -> Option<u64> {
-    let last = names.filter_map(Arrival::parse).max()?;
-    u64::from_str_radix(&last.host_hash, 16).ok()
+    names.filter_map(Arrival::parse).max()?.host()
 }

@@ -5,7 +5,7 @@
 //! that it still runs. Markers beside the manifests record this, so one listing shows it, and manifests keep
 //! their names.
 
-use super::point::{Kind, Point};
+use super::point::{Kind, Point, Run};
 use super::writer::{Line, Writer};
 use highwater_base::Millis;
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,12 +54,29 @@ pub(super) fn takeover_marker(head: &Point) -> String {
     format!("{}-replaced-{}", head.run.line.marker(head.run.history), head.number)
 }
 
+/// The name of the marker which says that a run belongs to its line, although its ID names another.
+pub(super) fn run_marker(run: &Run) -> String {
+    format!("{}-run-{}-{:08x}", run.line.marker(run.history), run.began_ms, run.id)
+}
+
+/// The run ID and the line in such a name.
+fn parse_run_marker(name: &str) -> Option<(u32, Line)> {
+    let ["line", _, _, line, "run", _, id] = Vec::from_iter(name.split('-'))[..] else { return None };
+    Some((u32::from_str_radix(id, 16).ok()?, Line(u32::from_str_radix(line, 16).ok()?)))
+}
+
 /// Gives each point its line and that line's end. `markers` are the other names in the listing.
 pub(super) fn apply_markers(points: &mut [Point], markers: &BTreeSet<String>) {
+    let moved_runs = Vec::from_iter(markers.iter().filter_map(|name| parse_run_marker(name)));
     for point in points.iter_mut() {
         let line = Line::named_by(point.run.id);
         if markers.contains(&line.marker(point.run.history)) {
             point.run.line = line;
+        }
+        for &(id, line) in &moved_runs {
+            if id == point.run.id && markers.contains(&run_marker(&Run { line, ..point.run })) {
+                point.run.line = line;
+            }
         }
     }
     for head in heads(points) {

@@ -119,6 +119,7 @@ fn find(points: &[Point], arrivals: &[Arrival], chosen: &Point) -> Vec<LineChang
             return Some((cause_of_end(&head), last.line_ended_at.unwrap_or_else(|| next_run_at(last))));
         }
         match arrivals.iter().rfind(|arrival| arrival.after == last.number) {
+            Some(arrival) if points.iter().any(|point| point.is_second() && arrival.is_of(&point.run)) => None,
             Some(arrival) => Some((Cause::Host, arrival.at)),
             None => (last.kind == Kind::Kept).then(|| (Cause::Rollback, next_run_at(last))),
         }

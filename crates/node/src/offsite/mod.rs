@@ -34,6 +34,7 @@ mod round;
 mod scrub;
 mod service;
 mod source;
+mod stray_runs;
 #[cfg(test)]
 mod tests;
 mod timeout;

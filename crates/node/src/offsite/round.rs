@@ -14,6 +14,7 @@ use super::packer::{Packer, Sizes};
 use super::partition::PartitionCopy;
 use super::point::{Point, Run, ranked};
 use super::source::{Source, salt};
+use super::stray_runs;
 use crate::api::offsite::{History, Origin};
 use crate::data_dir::cluster_file::ClusterFile;
 use highwater_base::Digest;
@@ -98,7 +99,7 @@ impl Rounds {
     ) -> Result<Self, Error> {
         bucket.claim(&cluster.cluster_id, &mut || source.draw())?;
         let mut listing = bucket.listing()?;
-        if ownership::record_noted_host(bucket, &listing, source)? {
+        if ownership::record_noted_host(bucket, &listing, source)? || stray_runs::separate(bucket, &listing)? {
             listing = bucket.listing()?;
         }
         let history = ranked(&listing.points, history_of(cluster, source)?);

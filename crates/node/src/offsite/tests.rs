@@ -347,7 +347,7 @@ fn restore_follows_the_record_unless_it_is_disputed() {
     for (count, expected, other_count, what) in [
         (6, Some("aaaaa001-2"), 0, "a move"),
         (7, Some("aaaaa001-2"), 1, "the original runs, and has no new write"),
-        (8, Some("aaaaa001-2"), 1, "its upload crossed the move"),
+        (8, None, 0, "it backs up a write right after the move"),
         (9, None, 0, "both write"),
         (10, Some("aaaaa002-3"), 1, "the owner restarts"),
         (11, None, 0, "both are clusters"),
@@ -358,6 +358,8 @@ fn restore_follows_the_record_unless_it_is_disputed() {
         let others = chosen.map_or(0, |chosen| other_writers(&listing.points, &chosen).len());
         assert_eq!(others, other_count, "{what}");
     }
+    let outlived = listing_of(&[&names[..8], &["0-0000000000000000-1-20000-aaaaa001-3-25000-complete"]].concat());
+    assert_eq!(choose(&outlived.points, None).unwrap().id(), "aaaaa001-3", "its last upload crossed the move");
     let moved = listing_of(&names[..6]);
     let original = Point { line_ended_at: None, ..moved.points[0] };
     assert_eq!(ownership::corrections(&moved, &original.run, Some(original), true), [names[10], names[6]]);
@@ -462,4 +464,24 @@ fn daily_moves_leave_only_the_points_and_markers_of_the_retention() {
         assert!(week_ago - choose(&points, Some(Millis(week_ago))).unwrap().time.0 < DAY_MS, "day {day}");
     }
     assert!(names.len() <= 5 * 11, "{names:#?}");
+}
+
+/// A copy has run twice in the owner's line, with a release without records.
+#[test]
+fn runs_of_an_older_copy_leave_the_line_of_a_takeover() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-5.txt").lines());
+    for (stored, host, expected, what) in [
+        (names.clone(), "a2", "11111111-1", "the stored markers"),
+        (names[..5].to_vec(), "a2", "11111111-1", "a copy"),
+        (names[..5].to_vec(), "a1", "33333333-3", "a rollback in place"),
+        ([&names[..2], &names[3..5]].concat(), "a2", "33333333-3", "a downgrade on a new host"),
+    ] {
+        let bucket = empty_bucket();
+        bucket.put_markers(bucket::POINTS, stored.into_iter().map(str::to_owned)).unwrap();
+        bucket.put_markers(&hosts::folder(History::default()), [format!("1-20000-{host:0>16}")]).unwrap();
+        stray_runs::separate(&bucket, &bucket.listing().unwrap()).unwrap();
+        let listing = bucket.listing().unwrap();
+        assert_eq!(choose(&listing.points, None).unwrap().id(), expected, "{what}");
+        assert!(!stray_runs::separate(&bucket, &listing).unwrap(), "{what}");
+    }
 }

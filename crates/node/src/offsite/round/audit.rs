@@ -6,7 +6,7 @@ use crate::offsite::error::Error;
 use crate::offsite::manifest::{PackId, Range};
 use crate::offsite::point::Point;
 use crate::offsite::source::Source;
-use crate::offsite::{branch, line, ownership};
+use crate::offsite::{branch, line, ownership, stray_runs};
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,6 +23,9 @@ impl Rounds {
     /// Looks for the newest manifest, and for those of other servers.
     pub fn audit_points(&mut self, source: &mut dyn Source) -> Result<(), Error> {
         let mut listing = self.bucket.listing()?;
+        if self.has_later_run(&listing.points) && stray_runs::separate(&self.bucket, &listing)? {
+            listing = self.bucket.listing()?;
+        }
         if ownership::adopt(&self.bucket, &listing, self.run.writer(), source)? {
             listing = self.bucket.listing()?;
         }
@@ -50,10 +53,13 @@ impl Rounds {
         Ok(())
     }
 
+    fn has_later_run(&self, points: &[Point]) -> bool {
+        points.iter().any(|point| point.is_in_line_of(&self.run) && point.run > self.run)
+    }
+
     /// Whether a later run has written to the line, although this node is still its cluster's uploader.
     fn has_clone(&self, points: &[Point], source: &mut dyn Source) -> bool {
-        let is_later = |point: &Point| point.is_in_line_of(&self.run) && point.run > self.run;
-        if !self.has_written() || !points.iter().any(is_later) {
+        if !self.has_written() || !self.has_later_run(points) {
             return false;
         }
         // A deposed leader may not have heard of its successor, but a position is confirmed by a majority.

@@ -219,8 +219,8 @@ fn restore_after_a_complete_copy_asks_only_while_both_write() {
     assert_restores_beside(&bucket, "old real", "old test");
     wait_until_shared(&production, true);
 
-    // A single point right after a start could be the last upload of a server that stops.
     append_and_wait(&base(&staging), " ");
+    restore(&bucket).0.fails(2, &["--point"]);
     append_and_wait(&base(&staging), "again");
     restore(&bucket).0.fails(2, &["--point"]);
     append_and_wait(&base(&production), " too");

@@ -126,3 +126,37 @@ fn copy_that_is_upgraded_first_does_not_become_the_owner() {
     append_and_wait(&base(&production), " too");
     assert_restores_beside(&bucket, "old real too", "old test");
 }
+
+/// Regression: the copy had every write of the points that it had added to the owner's line, and so passed for a move.
+#[test]
+fn takeover_holds_against_a_copy_that_is_upgraded_later() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
+    production.restart();
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    production.terminate();
+    // A release without records reads none of these.
+    let mut hidden = Vec::new();
+    for entry in fs::read_dir(bucket.folder.join("points")).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().into_string().unwrap();
+        if name.starts_with("owner-") || name.contains("-directory-") {
+            fs::remove_file(entry.path()).unwrap();
+            hidden.push(entry.path());
+        }
+    }
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+    write_marker(&remove_record(&bucket));
+    for marker in &hidden {
+        write_marker(marker);
+    }
+
+    staging.restart();
+    append_and_wait(&base(&staging), " again");
+    assert_restores_beside(&bucket, "old real", "old test again");
+    production.restart();
+    append_and_wait(&base(&production), " too");
+    assert_restores_beside(&bucket, "old real too", "old test again");
+}

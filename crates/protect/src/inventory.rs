@@ -56,6 +56,13 @@ impl DirectoryRecord {
         record.save(file);
     }
 
+    /// For a database that is excluded now. It may be the only one, and commands must not send it.
+    pub fn set_excluded(file: &Path, excluded: &Exclusions) {
+        if let Some(record) = Self::load(file) {
+            Self { excluded: excluded.clone(), ..record }.save(file);
+        }
+    }
+
     pub fn add_old_names(file: &Path, old_names: BTreeMap<String, StreamEnd>) {
         if let Some(mut record) = Self::load(file) {
             record.renamed_from.extend(old_names);
@@ -123,14 +130,14 @@ impl Inventory {
         };
         let mut inventory = Self { replicated: &found.captured | &found.bound, ..Self::default() };
         inventory.condition = roots.values().find_map(|record| record.condition.clone());
-        let is_excluded = |file: &PathBuf| is_left_out(file) == Some(true) && !is_running(file);
-        inventory.excluded = found.captured.into_iter().filter(is_excluded).collect();
         let of_files = directory.ancestors().find_map(|root| Some((root, Remembered::exclusions(root)?)));
         let is_unstored = |path: &Path| {
             of_files
                 .as_ref()
                 .is_some_and(|(root, excluded)| path.strip_prefix(root).is_ok_and(|it| excluded.matches(root, it)))
         };
+        let is_excluded = |file: &PathBuf| (is_left_out(file) == Some(true) || is_unstored(file)) && !is_running(file);
+        inventory.excluded = found.captured.into_iter().filter(is_excluded).collect();
         let is_skipped = |file: &PathBuf| is_left_out(file).unwrap_or_else(|| is_unstored(file));
         inventory.has_excluded_database =
             !inventory.excluded.is_empty() || found.databases.difference(&inventory.replicated).any(is_skipped);
@@ -141,6 +148,10 @@ impl Inventory {
             is_unstored(&directory) || (paths.peek().is_some() && paths.all(|path| is_unstored(path)));
         if is_subfolder && is_all_unstored && inventory.replicated == inventory.excluded {
             inventory.condition = Some(format!("--exclude leaves out everything in {}", directory.display()));
+        }
+        let has_no_member = !inventory.excluded.is_empty() && inventory.replicated == inventory.excluded;
+        if has_no_member && of_files.is_none() {
+            inventory.condition = Some(format!("--exclude leaves out every database in {}", directory.display()));
         }
         let databases = found.databases.into_iter().map(|file| (file, Uncovered::NoStream));
         for (path, mut reason) in found.uncovered.into_iter().chain(databases) {

@@ -45,16 +45,13 @@ pub(crate) fn announce_capture(
         // A reading that spares a stored path has had its warning.
         let readings = excluded.readings.iter().filter(|(_, kept)| kept.is_empty());
         let readings = Vec::from_iter(readings.map(|(reading, _)| format!("/{reading}")));
-        let except =
-            if readings.is_empty() { String::new() } else { format!(" (--exclude covers {})", names(&readings)) };
+        let mut remarks =
+            Vec::from_iter((!readings.is_empty()).then(|| format!("--exclude covers {}", names(&readings))));
         let is_unused = |pattern: &&String| !pattern.starts_with('!') && matches_nothing(pattern, &config.path);
         let unused = Vec::from_iter(excluded.plain.iter().filter(is_unused).cloned());
-        let unused = if unused.is_empty() {
-            String::new()
-        } else {
-            format!(" (nothing matches --exclude {} yet)", names(&unused))
-        };
-        subjects.push(format!("the databases{files} in {}{except}{unused}", root.display()));
+        remarks.extend((!unused.is_empty()).then(|| format!("nothing matches --exclude {} yet", names(&unused))));
+        let except = if remarks.is_empty() { String::new() } else { format!(" ({})", remarks.join("; ")) };
+        subjects.push(format!("the databases{files} in {}{except}", root.display()));
     }
     let named = captures.list().into_iter().filter(|database| !database.name.is_in_directory());
     subjects.extend(named.map(|database| database.name.file.display().to_string()));

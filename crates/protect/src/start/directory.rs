@@ -6,6 +6,7 @@ use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
 use crate::files::{Disk, Opening, Remembered};
+use crate::inventory::DirectoryRecord;
 use crate::member::{Database, Directory};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
@@ -93,7 +94,8 @@ impl DirectoryStart<'_> {
         let named = BTreeSet::from_iter(planned.iter().map(|it| it.name.file.clone()));
         let remembered = Remembered::load(&directory.root);
         let mut found = self.tree.scan(&|file| named.contains(file) || remembered.is_plain_file(file))?;
-        found.captured.retain(|file| !named.contains(file) && !self.tree.is_excluded(file));
+        found.captured.retain(|file| !named.contains(file));
+        let left_out = Vec::from_iter(found.captured.extract_if(.., |file| self.tree.is_excluded(file)));
         let timeout = if found.captured.is_empty() { start.config.options.timeout } else { Duration::ZERO };
         let has_hung = &directory.ownership.has_hung;
         let listed = if has_hung.load(SeqCst) && !found.captured.is_empty() && !remembered.needs_store(&found.captured)
@@ -191,6 +193,9 @@ impl DirectoryStart<'_> {
             opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect(), &absent)?;
         } else if is_listed {
             Remembered::forget(&directory.root, &start.config.options)?;
+        }
+        for file in &left_out {
+            DirectoryRecord::set_excluded(file, &directory.excluded);
         }
         let recorded = &record.members & &self.stored;
         let roster = Roster::new(directory.ownership.clone(), start.launcher.registry.clone(), recorded);

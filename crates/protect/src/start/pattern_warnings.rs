@@ -17,7 +17,8 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
     {
         warn_of_leading_star(pattern, patterns);
     }
-    if [pattern, pattern.trim_start_matches('/')].iter().all(|it| readings::of(it, directory).is_empty()) {
+    let relative = pattern.trim_start_matches('/');
+    if [pattern, relative].iter().flat_map(|it| readings::of(it, directory)).all(|reading| reading == relative) {
         warn_of_other_root(pattern, patterns, directory);
     }
     if let Some(path) = coverage::missed_by_bytes(pattern, patterns, directory) {
@@ -39,16 +40,20 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
 
 /// A path from another machine or a container leads into no folder here. Its file may not exist yet.
 fn warn_of_other_root(pattern: &str, patterns: &[String], directory: &Path) {
-    let names = Vec::from_iter(pattern.split('/').filter(|name| !["", "."].contains(name)));
+    let names = Vec::from_iter(
+        pattern.split('/').filter(|name| !["", "."].contains(name)).skip_while(|name| readings::is_any_name(name)),
+    );
     let [first, _, ..] = names[..] else { return };
-    if first.contains(glob::WILDCARDS) || first.starts_with('!') || directory.join(first).symlink_metadata().is_ok() {
+    if first.starts_with('!') || directory.join(first).symlink_metadata().is_ok() {
         return;
     }
     let is_inside = |start: &usize| {
         names[*start] != ".." && (directory.ends_with(names[start - 1]) || directory.join(names[*start]).exists())
     };
     let rest = (1..names.len()).find(is_inside).map(|start| names[start..].join("/"));
-    if let Some(rest) = rest.filter(|rest| !is_excluded(patterns, rest.as_ref())) {
+    if let Some(rest) =
+        rest.filter(|rest| !is_excluded(patterns, rest.as_ref()) && !coverage::matches_any(pattern, directory))
+    {
         log!(
             "warning: {} is read from inside {}, which has no folder {first}. To leave out {rest}, add `{}`",
             flag(pattern),
@@ -93,14 +98,18 @@ fn warn_of_link(pattern: &str, patterns: &[String], directory: &Path) {
 /// For the shell, `*/` can be the directory itself. No reading takes it so, because `*/app.db` may mean only the tenants.
 fn warn_of_leading_star(pattern: &str, patterns: &[String]) {
     let pattern = pattern.trim_start_matches("./");
-    let rest = pattern.trim_start_matches("**/").strip_prefix("*/").map(|rest| rest.trim_start_matches("**/"));
-    let Some(rest) = rest.filter(|rest| !readings::is_root(rest)) else { return };
+    let names = Vec::from_iter(pattern.split('/'));
+    let stars = names.iter().take_while(|name| readings::is_any_name(name)).count();
+    let rest = names[stars..].join("/");
+    let levels = names[..stars].iter().filter(|name| **name != glob::ANY_FOLDERS).count();
     // The path need not exist, since the program may write its secret later.
-    if !is_excluded(patterns, Path::new(rest.trim_end_matches('/'))) {
+    let shallower = (0..levels).map(|level| "*/".repeat(level) + &rest);
+    let missed = shallower.filter(|path| !is_excluded(patterns, Path::new(path.trim_end_matches('/'))));
+    let flags = Vec::from_iter(missed.map(|path| flag(&format!("/{path}")))).join(" ");
+    if !rest.is_empty() && !flags.is_empty() {
         log!(
-            "warning: {} matches only in subfolders. To leave out {rest} too, add `{}`. If you mean only those, write `{}`",
+            "warning: {} matches only in subfolders. To leave out {rest} too, add `{flags}`. If you mean only those, write `{}`",
             flag(pattern),
-            flag(&format!("/{rest}")),
             flag(&format!("/{pattern}"))
         );
     }

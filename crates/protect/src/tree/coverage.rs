@@ -62,3 +62,9 @@ pub(crate) fn has_match(reading: &str, kept: &BTreeSet<String>, directory: &Path
     let exclusions = Exclusions { plain: Vec::new(), readings: [(reading.to_owned(), kept.clone())].into() };
     paths(directory).any(|path| exclusions.matches(directory, &path))
 }
+
+/// `false` if the directory is too large to tell.
+pub(crate) fn matches_any(pattern: &str, directory: &Path) -> bool {
+    let exclusions = with_readings(pattern, directory);
+    paths(directory).any(|path| exclusions.matches(directory, &path))
+}

@@ -45,7 +45,13 @@ pub fn push(directory: &Path, timeout_s: Option<u64>, nodes: Option<&Nodes>, jso
         }
     }
     let new = Vec::from_iter(inventory.without_stream().cloned());
-    let files = inventory.replicated;
+    for file in &inventory.excluded {
+        eprintln!(
+            "highwater: warning: --exclude leaves out {}, so it is not sent. To send it anyway, give this command its path",
+            file.display()
+        );
+    }
+    let files = &inventory.replicated - &inventory.excluded;
     if let Some(first) = new.first()
         && files.iter().any(|file| captured::is_captured(file))
     {

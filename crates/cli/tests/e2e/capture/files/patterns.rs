@@ -212,6 +212,8 @@ fn a_pattern_that_misses_its_secret_or_was_dropped_is_named() {
         ("?.key", "misses é.key"),
         ("/data/.env", "`--exclude data/.env`"),
         ("/app/site/.env", "To leave out .env"),
+        ("**/ap*/data/.env", "To leave out"),
+        ("*/*/.env", "`--exclude /.env --exclude '/*/.env'`"),
         (".emv", "nothing matches --exclude .emv yet"),
         (".env", "the last run had --exclude .emv"),
     ] {
@@ -238,4 +240,17 @@ fn a_move_to_an_excluded_path_is_named_and_a_rollback_leaves_that_path_alone() {
     place.run(&format!("db rollback URL --at {time} --yes")).ok();
     place.run("protect URL data/ --exclude data/private -- true").fails(0, &["still leaves out"]);
     assert_eq!(read(&place, "data/private/key").unwrap(), "secret");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn push_leaves_an_excluded_database_here() {
+    for files in ["", "--files"] {
+        let place = Place::new(Kind::Folder);
+        place.sql(&format!("URL data/ {files}"), "data/secret.db", CREATE).ok();
+        place.sql("URL data/ --exclude secret.db", "data/secret.db", &insert(2)).ok();
+        place.run("status data --check").fails(5, &["not protected"]);
+        place.run("db push data").fails(0, &["--exclude leaves out"]);
+        assert_eq!(place.restored("URL/secret.db"), "1");
+    }
 }

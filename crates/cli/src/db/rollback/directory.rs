@@ -97,6 +97,18 @@ fn carry_out(mut plan: Plan<'_>, scratch: &Path, is_quiet: bool, attempts: u32) 
     let has_begun = attempts < ATTEMPTS_MAX || earlier.is_some_and(|earlier| !earlier.finished);
     let Fenced { takeover, record } =
         if has_begun { fenced.context("cannot fence the program again") } else { fenced.context(NotBegun) }?;
+    // The program may have created a database between the plan and the fence.
+    if plan.is_protected
+        && let Some(fenced) = Subject::directory_at(&subject.url, &options(nodes))?
+        && fenced.members.iter().any(|member| subject.members.iter().all(|planned| planned.name != member.name))
+    {
+        ensure!(attempts > 1, "the program keeps creating databases");
+        drop(plan);
+        let plan = Plan::read(&fenced, at, nodes, scratch)?;
+        eprintln!("highwater: the program has created a database meanwhile");
+        plan.print(true);
+        return carry_out(plan, scratch, is_quiet, attempts - 1);
+    }
     let mut outcome = Outcome { undo_at: record.undo_ms.map(Millis), ..Outcome::default() };
     if plan.is_protected {
         mark.begin(record)?;

@@ -7,6 +7,8 @@ use crate::capture::site::{CREATE, ROWS, compile_faults, insert, replace_folder}
 use crate::content::{stock, stock_write};
 use crate::fixture::{ProcessOutput, wait_for};
 use std::fs;
+use std::io::Write as _;
+use std::process::Stdio;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::SystemTime;
 
@@ -170,4 +172,21 @@ fn move_gets_what_was_confirmed_during_its_copy() {
     new.run("protect URL data/ -- true").ok();
     assert_eq!(state(&new, "data"), "1,2,3 1,2 last ");
     assert!(!new.path("data/a2.db").exists());
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rollback_covers_a_database_that_is_created_at_its_prompt() {
+    let (place, time) = place_with_history(Kind::Folder);
+    let gated = place.gated("URL data/");
+    let mut command = place.command(&format!("db rollback URL --at {time}"));
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(fs::File::create(place.path("plan")).unwrap());
+    let mut rollback = command.spawn().unwrap();
+    wait_for("the plan", || read(&place, "plan").unwrap().contains("This takes").then_some(()));
+    stock_write(&place.path("data/late.db"), CREATE);
+    confirm(&gated);
+    rollback.stdin.take().unwrap().write_all(b"app\n").unwrap();
+    assert!(rollback.wait().unwrap().success());
+    place.run("db restore URL copy/").ok();
+    assert_eq!((state(&place, "copy").as_str(), place.path("copy/late.db").exists()), (EARLIER, false));
 }

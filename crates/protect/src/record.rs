@@ -41,9 +41,11 @@ pub fn warn_if_damaged(url: &str, record: &WriterRecord, options: &Options) {
 #[must_use]
 pub fn describe_loss(url: &str, member: &str) -> String {
     let what = if member == FILES { "its other files" } else { member };
+    let alone = if member == FILES { "only those files" } else { "only that database" };
     format!(
         "{url} has lost all of {what}, as after an expiry rule or a deletion. Restore that at the provider, or start once \
-         with --adopt on the machine that wrote it last. `highwater db dismiss {}{}` ends this report",
+         with --adopt on the machine that wrote last. If another machine has written since, that would undo its writes, so \
+         copy {alone} into its running directory instead. `highwater db dismiss {}{}` ends this report",
         quoted(url),
         key_flag(url)
     )

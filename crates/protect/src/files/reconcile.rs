@@ -3,23 +3,25 @@
 use super::catalog::{Catalog, Change};
 use super::cut::Known;
 use super::damage;
-use super::entry::{Content, Kind, Stat};
+use super::entry::{Chunk, Content, Kind, Stat};
 use super::local::disk::Disk;
 use super::local::folder::Folder;
 use super::local::install::Install;
 use super::local::plan::{Action, Finding, Origin};
 use super::name::Name;
-use super::store::reader::Store;
+use super::store::reader::{Store, is_damage};
+use super::store::transfer;
 use super::survey::Survey;
 use super::system::{now_ms, random};
 use crate::error::{Error, Result};
 use crate::tree::classify::CAPTURE_SUFFIX;
 use crate::tree::names;
-use highwater_sqlite::capture::Options;
+use highwater_sqlite::capture::{Event, Options};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::PermissionsExt as _;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 const OWNER_MAY_WRITE: u32 = 0o200;
 
@@ -163,6 +165,29 @@ impl Plan {
         Ok(())
     }
 
+    /// Reads what [`Self::restore`] will need, so that a start which cannot finish fences no other machine.
+    pub fn require_readable(&self, store: &Store, catalog: &Catalog, options: &Options) -> Result<()> {
+        let needed = self.with(Action::Restore).chain(self.with(Action::SetAside));
+        let mut chunks = BTreeMap::new();
+        for (name, entry) in needed.filter_map(|name| catalog.entries.get_key_value(name)) {
+            chunks.extend(entry.content.chunks().iter().map(|it| (it.id, (u64::from(it.bytes), (name, *it)))));
+        }
+        let (done, total) = (AtomicU64::new(0), chunks.values().map(|(bytes, _)| bytes).sum());
+        let failures = transfer::for_each(store, chunks.into_values().collect(), |(name, chunk): (&Name, Chunk)| {
+            let bytes = u64::from(chunk.bytes);
+            (options.report)(Event::Progress(
+                "checking files",
+                done.fetch_add(bytes, Ordering::Relaxed) + bytes,
+                total,
+            ));
+            match store.chunk(chunk.id) {
+                Err(error) if is_damage(&error) => Ok(Some((name.clone(), error.to_string()))),
+                read => read.map(|_| None),
+            }
+        })?;
+        require_none(&failures.into_iter().flatten().collect(), store, options)
+    }
+
     pub fn restore(self, disk: &Disk, store: &Store, catalog: &Catalog, options: &Options) -> Result<Reconciled> {
         let stored = |name| catalog.entries.get_key_value(name);
         let replaced = self.with(Action::SetAside).filter(|name| disk.path(name).symlink_metadata().is_err());
@@ -172,13 +197,7 @@ impl Plan {
         let mut result = Reconciled { restored: Amount::of(files.map(Content::bytes)), ..Reconciled::default() };
         let written = Vec::from_iter(missing.iter().chain(&existing).map(|(name, _)| *name));
         let failures = Install::new(&disk.root, random()).run(store, options, missing, existing)?;
-        if let Some((_, cause)) = failures.first_key_value() {
-            damage::hand_over(store, None, options);
-            let failed = list(failures.keys()).unwrap_or_default();
-            return Err(Error::Other(format!(
-                "cannot restore {failed}: {cause}. To start without a file, --exclude it"
-            )));
-        }
+        require_none(&failures, store, options)?;
         for name in written {
             if let Ok(Some(stat)) = disk.stat(name) {
                 result.known.insert(name, &stat);
@@ -209,6 +228,14 @@ impl Plan {
         };
         catalog.pending.iter().filter(is_lost).cloned().collect()
     }
+}
+
+/// `failures` are the files that cannot be restored, each with its cause.
+fn require_none(failures: &BTreeMap<Name, String>, store: &Store, options: &Options) -> Result<()> {
+    let Some((_, cause)) = failures.first_key_value() else { return Ok(()) };
+    damage::hand_over(store, None, options);
+    let failed = list(failures.keys()).unwrap_or_default();
+    Err(Error::Other(format!("cannot restore {failed}: {cause}. To start without a file, --exclude it")))
 }
 
 /// Some of the names, for a message. `None` if there are none.

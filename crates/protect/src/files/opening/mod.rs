@@ -226,6 +226,14 @@ impl Opening {
             // If another machine has changed no file and neither has this one, its rows and files still belong together.
             let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
             self.sets_commits_aside = survey.has_other_contents(&self.config.logs) || catalog.claim.is_of_rollback();
+            // A rollback has read those files, and has left no machine to fence.
+            if !catalog.claim.is_of_rollback() {
+                Plan::new(survey, self.origin, &BTreeSet::new()).require_readable(
+                    &replay.store,
+                    catalog,
+                    &self.options,
+                )?;
+            }
         }
         if self.sets_commits_aside {
             let before = self.folder.locked().record.clone().unwrap_or_default().disk(&disk.root);

@@ -308,3 +308,23 @@ fn a_stop_repairs_what_was_just_found_also_in_history_that_is_needed_again() {
     gated.capture.stop();
     assert_eq!(lacking(&place, "URL"), [""; 0]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_older_disk_fences_no_writer_over_damage_and_starts_after_the_repair() {
+    let (place, gated) = running(Kind::Folder);
+    gated.capture.stop();
+    crate::capture::site::replace_folder(&place.path("data"), &place.path("older"));
+    let gated = place.gated("URL data/");
+    stock_write(&place.path("data/a.db"), &insert(4));
+    confirm(&gated);
+    Harm::Flip.apply(&object(&place, "a.db", "log"));
+    place.run("protect URL older/ -- true").fails(1, &["damaged"]);
+    stock_write(&place.path("data/a.db"), &insert(5));
+    write(&place, "data/largest", noise(7, 9_000));
+    confirm(&gated);
+    Harm::Flip.apply(&object(&place, "", "chunk"));
+    place.run("protect URL older/ -- true").fails(1, &["cannot restore largest"]);
+    gated.capture.stop();
+    assert_eq!(place.sql("URL older/", "older/a.db", ROWS).ok(), "1,2,3,4,5\n");
+}

@@ -19,9 +19,9 @@ use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::replicator::{ConnectOptions, StreamError};
 use crate::remote::restore::finish_bound;
 use crate::remote::restore::source::{READ_BYTES, Rebuilt, Report, Source};
-use highwater_base::{Incarnation, Offset};
+use highwater_base::Incarnation;
+use highwater_client::Head;
 use highwater_client::backend::Transport;
-use highwater_client::{Head, ReadResponse};
 use highwater_disk::Disk;
 use std::io;
 use std::path::Path;
@@ -32,8 +32,6 @@ use std::time::{Duration, Instant};
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// A gap up to this size, or the size of the database, is replayed. A restore is cheaper for a larger one.
 const REPLAY_BYTES_MIN: u64 = 16 << 20;
-/// Another node may have an intact copy.
-const DAMAGE_REPORTS_MAX: u32 = 3;
 
 /// What catching up did.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,7 +118,7 @@ pub(super) fn catch_up(
         let database_bytes = u64::from(meta.checkpoint.pages) * u64::from(meta.binding.page_size);
         if !changes_history
             && head.next.since(meta.stream_end) <= database_bytes.max(REPLAY_BYTES_MIN)
-            && let Some(lsn) = database.replay_unless_damaged(&head, report)?
+            && let Some(lsn) = database.replay(&head, report)?
         {
             return Ok(CheckOutcome::CaughtUp(CaughtUp { lsn, set_aside: None }));
         }
@@ -156,7 +154,7 @@ pub(crate) fn has_other_writer(
     };
     let mut gap = Gap::after(meta);
     while gap.next() < head.next {
-        let chunk = read_intact(remote, gap.next(), head.incarnation)?;
+        let chunk = fetch::read_intact(remote, gap.next(), READ_BYTES, head.incarnation)?;
         if gap.push(&chunk.body, &holds).map_err(BindError::Io)?.is_some() {
             return Ok(true);
         }
@@ -165,13 +163,6 @@ pub(crate) fn has_other_writer(
         }
     }
     Ok(false)
-}
-
-/// Unlike a plain read, it does not wait for damage to pass.
-fn read_intact(remote: &RemoteStream, at: Offset, incarnation: Incarnation) -> Result<ReadResponse, StreamError> {
-    let damaged =
-        || StreamError::Damaged { url: remote.url(), offset: at.0, found: "its bytes are lost or corrupt".into() };
-    remote.read_unless_corrupt(at, READ_BYTES, incarnation, DAMAGE_REPORTS_MAX)?.ok_or_else(damaged)
 }
 
 /// Makes a closed database give up ownership, and forget that it was fenced. The caller must then catch it up.
@@ -198,18 +189,6 @@ struct ClosedDatabase<'a> {
 }
 
 impl ClosedDatabase<'_> {
-    /// A restore gets around damage that a snapshot has repaired, and reports any other.
-    fn replay_unless_damaged(&self, head: &Head, report: Report<'_>) -> Result<Option<u64>, StreamError> {
-        self.replay(head, report).or_else(|error| {
-            let reached = open_meta(&**self.disk, self.layout).map_err(BindError::Open)?.1.stream_end;
-            let once = self.remote.clone().until(Some(Instant::now()));
-            match read_intact(&once, reached, head.incarnation) {
-                Err(StreamError::Damaged { .. }) => Ok(None),
-                _ => Err(error),
-            }
-        })
-    }
-
     fn open(&self) -> Result<Arc<Engine>, OpenError> {
         Engine::open(self.disk.clone(), &self.layout.database, OpenOptions { timer: false, ..OpenOptions::default() })
     }
@@ -242,7 +221,11 @@ impl ClosedDatabase<'_> {
         let lsn = engine.progress().last_lsn;
         engine.close();
         self.recover()?;
-        Ok((round? == Round::Complete).then_some(lsn))
+        match round {
+            // A restore gets around damage that a snapshot has repaired, and reports any other.
+            Err(StreamError::Damaged { .. }) => Ok(None),
+            round => Ok((round? == Round::Complete).then_some(lsn)),
+        }
     }
 
     /// Restores the database beside the stopped file, and then replaces that file.

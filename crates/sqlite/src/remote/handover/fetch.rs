@@ -9,12 +9,14 @@ use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::restore::source::{READ_BYTES, Report, RestoreProgress};
 use bytes::Bytes;
-use highwater_base::Offset;
-use highwater_client::Head;
+use highwater_base::{Incarnation, Offset};
+use highwater_client::{Head, ReadResponse};
 use std::io;
 
 /// Stream bytes applied between two checks of a round's size. A few bytes of a record can stand for a page.
 const STEP_BYTES: usize = 16 << 10;
+/// Another node may have an intact copy.
+const DAMAGE_REPORTS_MAX: u32 = 3;
 
 /// How a round of catching up ended.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,6 +53,18 @@ pub(super) fn head_of(remote: &RemoteStream, binding: &Binding) -> Result<Option
     let Some(found) = remote.find()? else { return Ok(None) };
     let same = found.head.incarnation == binding.incarnation && found.identity.cluster_id == binding.cluster_id;
     Ok(same.then_some(found.head))
+}
+
+/// Unlike a plain read, it does not wait for damage to pass.
+pub(super) fn read_intact(
+    remote: &RemoteStream,
+    at: Offset,
+    bytes_max: u64,
+    incarnation: Incarnation,
+) -> Result<ReadResponse, StreamError> {
+    let damaged =
+        || StreamError::Damaged { url: remote.url(), offset: at.0, found: "its bytes are lost or corrupt".into() };
+    remote.read_unless_corrupt(at, bytes_max, incarnation, DAMAGE_REPORTS_MAX)?.ok_or_else(damaged)
 }
 
 struct Discard;
@@ -110,7 +124,7 @@ fn read(
     }
     let starts = download.map(|download| download.start).into_iter().chain([partial::range(engine).start]);
     let missing = starts.filter(|start| *start > at).map(|start| start.since(at)).fold(bytes_max, u64::min);
-    Ok(remote.read(at, missing, engine.binding().incarnation)?.body)
+    Ok(read_intact(remote, at, missing, engine.binding().incarnation)?.body)
 }
 
 /// Applies commits up to `end`, where the stream ended. Stops early once it has written `bytes_max` of pages and applied at least one.

@@ -286,7 +286,12 @@ impl Standby {
             return Ok(true);
         }
         let round =
-            fetch::round(&self.engine, remote, end, download, bytes_max, &mut |_| (), &mut lock(&self.unfinished));
+            fetch::round(&self.engine, remote, end, download, bytes_max, &mut |_| (), &mut lock(&self.unfinished))
+                .map_err(|error| match error {
+                    // An open database cannot be restored, so it waits for the server's repair.
+                    StreamError::Damaged { .. } => StreamError::unavailable(remote.url(), &error.to_string()),
+                    other => other,
+                });
         self.engine.shared.notify();
         if let Ok(Round::Diverged(why)) = &round {
             self.stop_until_restart(why);

@@ -157,7 +157,8 @@ fn advice_for_a_lost_or_corrupt_root_loses_nothing() {
             assert_eq!(lacking(&place, "URL"), cost);
             let (advice, url) = if let Harm::Cut = harm { ("new URL", "URL-2") } else { ("once with --adopt", "URL") };
             place.run("protect URL new/ -- true").fails(1, &[advice]);
-            place.run(&format!("protect {url} data/ --files --adopt -- true")).ok();
+            let adopted = place.run(&format!("protect {url} data/ --files --adopt -- true"));
+            assert_eq!(adopted.fails(0, &[]).contains("history of a.db begins now"), (url, stream) == ("URL", "a.db"));
             assert_eq!(lacking(&place, url), [""; 0]);
         }
     }

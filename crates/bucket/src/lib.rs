@@ -41,7 +41,7 @@ mod tests;
 
 pub use buckets::{Buckets, Settings};
 pub use error::Error;
-pub use highwater_objects::uploaded_bytes;
+pub use highwater_objects::Traffic;
 pub use highwater_objects::{Condition, Fault, Listed, Object, Objects, Pending, Scheme, Store};
 pub use protocol::{Found, Inventory};
 #[doc(hidden)]

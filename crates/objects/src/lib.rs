@@ -34,4 +34,4 @@ mod traffic;
 pub use folder::FileSystem;
 pub use location::{Location, LocationError, Scheme};
 pub use store::{Condition, Fault, Listed, Object, Objects, Pending, Store};
-pub use traffic::uploaded_bytes;
+pub use traffic::Traffic;

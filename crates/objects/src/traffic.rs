@@ -2,10 +2,22 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-pub(crate) static UPLOADED_BYTES: AtomicU64 = AtomicU64::new(0);
+pub(crate) static TAKEN_BYTES: AtomicU64 = AtomicU64::new(0);
+pub(crate) static ARRIVED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// The bytes of request bodies that connections have taken, including those of unfinished requests.
-#[must_use]
-pub fn uploaded_bytes() -> u64 {
-    UPLOADED_BYTES.load(Ordering::Relaxed)
+/// The bytes of request bodies so far. Those that have crossed the link lie between the two counts.
+#[derive(Debug, Clone, Copy)]
+pub struct Traffic {
+    /// Connections have taken these, and may still have some in buffers.
+    pub taken: u64,
+    /// The requests of these have succeeded.
+    pub arrived: u64,
+}
+
+impl Traffic {
+    /// The counts of this process.
+    #[must_use]
+    pub fn now() -> Self {
+        Self { taken: TAKEN_BYTES.load(Ordering::Relaxed), arrived: ARRIVED_BYTES.load(Ordering::Relaxed) }
+    }
 }

@@ -85,8 +85,7 @@ pub(super) fn retention_ms(url: &str, nodes: &Nodes) -> Result<Option<u64>> {
 
 pub fn run(url: &str, nodes: Option<Nodes>, json: bool) -> Result<()> {
     let holder = holder::of(url, nodes.as_ref());
-    // A request to a server has waited for its start already.
-    let mut databases = if holder.has_server() { holder.list() } else { with_retries(|| holder.list()) }?;
+    let mut databases = with_retries(|| holder.list())?;
     let has_files = |it: &mut Database| {
         it.error.is_some() && is_catalog(&holder.url_of_listed(it), nodes.as_ref()).unwrap_or(false)
     };

@@ -59,10 +59,13 @@ impl Only {
         if self.readings.iter().all(|reading| literal.contains(reading) || matches!(reading, Selector::Below { .. })) {
             return Ok(self.readings.clone());
         }
-        let inner = Selector::Path(self.typed.iter().filter(|name| *name != "/" && *name != ".").take(1).collect());
-        let versions = files.map(|files| files.versions(&inner, 1, u64::MAX)).transpose().map_err(failure)?;
-        let was_stored = paths.iter().any(|path| inner.matches(path)) || !versions.unwrap_or_default().is_empty();
-        Ok(if was_stored { literal } else { self.readings.clone() })
+        for inner in &literal {
+            let versions = files.map(|files| files.versions(inner, 1, u64::MAX)).transpose().map_err(failure)?;
+            if paths.iter().any(|path| inner.matches(path)) || !versions.unwrap_or_default().is_empty() {
+                return Ok(literal);
+            }
+        }
+        Ok(self.readings.clone())
     }
 
     pub fn not_found(&self, url: &str, at: Option<Millis>) -> anyhow::Error {

@@ -1,5 +1,6 @@
 //! Progress in bytes. It is a bar on a terminal, and a line every few seconds elsewhere. Quick work prints nothing.
 
+use highwater_bucket::Traffic;
 use indicatif::{HumanBytes, HumanDuration, MultiProgress, ProgressBar, ProgressStyle};
 use std::io::IsTerminal as _;
 use std::sync::LazyLock;
@@ -19,7 +20,7 @@ pub struct Progress {
     bar: ProgressBar,
     what: &'static str,
     /// Counts the bytes that have crossed the link, if the work is an upload.
-    link: Option<fn() -> u64>,
+    link: Option<fn() -> Traffic>,
     /// Rates count from the first report, because what was done by then took an unknown time.
     first: Option<Sample>,
     /// The link's rate counts from here, once the connections' buffers have filled.
@@ -31,7 +32,7 @@ pub struct Progress {
 struct Sample {
     at: Instant,
     done: u64,
-    sent: Option<u64>,
+    sent: Option<Traffic>,
 }
 
 impl Progress {
@@ -48,7 +49,7 @@ impl Progress {
     /// Shows the rate of the link to a bucket, which compression makes lower than that of the work.
     pub fn of_upload(what: &'static str) -> Self {
         let mut progress = Self::new(what);
-        progress.link = Some(highwater_bucket::uploaded_bytes);
+        progress.link = Some(Traffic::now);
         progress
     }
 
@@ -57,7 +58,7 @@ impl Progress {
         let now = Sample { at: Instant::now(), done, sent: self.link.map(|count| count()) };
         self.first.take_if(|first| first.done > done);
         let first = *self.first.get_or_insert(now);
-        if now.at - first.at >= RATE_TIME_MIN && now.sent > Some(0) {
+        if now.at - first.at >= RATE_TIME_MIN && now.sent.is_some_and(|sent| sent.taken > 0) {
             self.steady.get_or_insert(now);
         }
         if !self.bar.is_hidden() {
@@ -87,12 +88,16 @@ impl Drop for Progress {
 fn describe_pace(first: Sample, steady: Option<Sample>, now: Sample, total: u64) -> String {
     let rate = |bytes: u64, since: Sample| {
         let time = now.at - since.at;
-        (time >= RATE_TIME_MIN && bytes > 0).then(|| HumanBytes((bytes as f64 / time.as_secs_f64()) as u64))
+        (time >= RATE_TIME_MIN && bytes > 0).then(|| (bytes as f64 / time.as_secs_f64()) as u64)
     };
     let done = now.done - first.done;
-    let of_link = steady
-        .and_then(|steady| rate(Some(now.sent? - steady.sent?).filter(|bytes| *bytes >= LINK_BYTES_MIN)?, steady));
-    let rate = match (of_link, rate(done, first)) {
+    let link_rate = |since: Sample, count: fn(Traffic) -> u64| {
+        let bytes = count(now.sent?) - count(since.sent?);
+        if bytes < LINK_BYTES_MIN { None } else { rate(bytes, since) }
+    };
+    // Large buffers hide progress from the first count, and unfinished requests from the second.
+    let of_link = steady.and_then(|steady| link_rate(steady, |it| it.taken)).max(link_rate(first, |it| it.arrived));
+    let rate = match (of_link.map(HumanBytes), rate(done, first).map(HumanBytes)) {
         (Some(rate), _) => format!("{rate}/s on the link"),
         (None, Some(rate)) if now.sent.is_some() => format!("{rate}/s before compression"),
         (None, Some(rate)) => format!("{rate}/s"),
@@ -111,16 +116,18 @@ mod tests {
 
     #[test]
     fn the_rate_counts_neither_earlier_work_nor_compression_nor_buffers() {
-        let first = Sample { at: Instant::now(), done: 300 << 20, sent: Some(0) };
+        let first = Sample { at: Instant::now(), done: 300 << 20, sent: Some(Traffic { taken: 0, arrived: 0 }) };
         // Buffers take 16 MiB at once, and the link 4 MiB a second.
         let after = |seconds, done: u64| Sample {
             at: first.at + Duration::from_secs(seconds),
             done: done << 20,
-            sent: Some((16 + 4 * seconds) << 20),
+            sent: Some(Traffic { taken: (16 + 4 * seconds) << 20, arrived: 0 }),
         };
         let pace = |now| describe_pace(first, Some(after(2, 300)), now, 600 << 20);
         assert_eq!(describe_pace(first, None, after(1, 400), 600 << 20), "");
         assert_eq!(pace(after(5, 300)), " confirmed, 4.00 MiB/s on the link");
         assert_eq!(pace(after(10, 400)), ", 4.00 MiB/s on the link, about 20 seconds left");
+        let drained = Sample { sent: Some(Traffic { taken: 25 << 20, arrived: 24 << 20 }), ..after(6, 300) };
+        assert_eq!(pace(drained), " confirmed, 4.00 MiB/s on the link");
     }
 }

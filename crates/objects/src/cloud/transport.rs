@@ -8,6 +8,7 @@ use super::link::{BUFFERED_BYTES_MAX, BYTES_PER_SECOND_MIN, LARGE_BYTES, RECHECK
 use super::observed::Observed;
 use super::refusal::Refusal;
 use super::upload::Upload;
+use crate::traffic::ARRIVED_BYTES;
 use anyhow::{Result, ensure};
 use bytes::Bytes;
 use highwater_base::Lock as _;
@@ -228,6 +229,7 @@ impl Transport {
         // A refusal can arrive before the upload has ended.
         if is_success || left == 0 {
             in_flight.observed.link.locked().record(left, started.elapsed());
+            ARRIVED_BYTES.fetch_add(left, Relaxed);
         }
         in_flight.observed.record_date(&response);
         let timeout = in_flight.silence_max(self.stall_timeout);

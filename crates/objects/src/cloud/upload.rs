@@ -3,7 +3,7 @@
 //! A provider stores nothing of a PUT whose body is shorter than its `Content-Length`. So objects that must be created
 //! in order can still cross the link together.
 
-use crate::traffic::UPLOADED_BYTES;
+use crate::traffic::TAKEN_BYTES;
 use bytes::Bytes;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
@@ -68,7 +68,7 @@ impl Body for Upload {
             self.chunks.push_front(chunk.split_off(frame_bytes));
         }
         self.left -= chunk.len() as u64;
-        UPLOADED_BYTES.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        TAKEN_BYTES.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         self.sent.send_modify(|sent| *sent += chunk.len() as u64);
         Poll::Ready(Some(Ok(Frame::data(chunk))))
     }

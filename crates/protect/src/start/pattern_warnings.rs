@@ -13,6 +13,7 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
     warn_of_ambiguity(pattern, directory);
     warn_of_shell_syntax(pattern, directory);
     warn_of_link(pattern, patterns, directory);
+    warn_of_brackets(pattern, patterns, directory);
     if readings::of(pattern, directory).iter().all(|reading| reading.starts_with("*/") || reading.starts_with("**/*/"))
     {
         warn_of_leading_star(pattern, patterns);
@@ -35,6 +36,17 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
              uploaded from any folder in which only ** or the directory's own path would leave it out",
             flag(pattern)
         );
+    }
+}
+
+/// A name such as `[id]` does not match itself.
+fn warn_of_brackets(pattern: &str, patterns: &[String], directory: &Path) {
+    let plain = pattern.trim_start_matches("./").trim_matches('/').to_owned();
+    let is_missed =
+        |path: &String| path.contains('[') && directory.join(path).exists() && !is_excluded(patterns, path.as_ref());
+    if let Some(path) = readings::of(pattern, directory).into_iter().chain([plain]).find(is_missed) {
+        let advice = flag(&format!("/{}", glob::escape(&path)));
+        log!("warning: in {}, brackets are a wildcard. To leave out {path}, add `{advice}`", flag(pattern));
     }
 }
 

@@ -203,7 +203,7 @@ fn neither_a_negation_nor_printed_advice_uploads_a_secret() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_pattern_that_misses_its_secret_or_was_dropped_is_named() {
     let place = Place::new(Kind::Folder);
-    for name in ["releases/1/.env", "é.key", "data/photo", ".env"] {
+    for name in ["releases/1/.env", "é.key", "[id]/key", "data/photo", ".env"] {
         write(&place, &format!("data/{name}"), "secret");
     }
     std::os::unix::fs::symlink("releases/1", place.path("data/current")).unwrap();
@@ -214,6 +214,7 @@ fn a_pattern_that_misses_its_secret_or_was_dropped_is_named() {
         ("/app/site/.env", "To leave out .env"),
         ("**/ap*/data/.env", "To leave out"),
         ("*/*/.env", "`--exclude /.env --exclude '/*/.env'`"),
+        ("data/[id]/key", "To leave out [id]/key"),
         (".emv", "nothing matches --exclude .emv yet"),
         (".env", "the last run had --exclude .emv"),
     ] {

@@ -157,10 +157,11 @@ fn push_without_a_run_names_the_command_that_sends_files() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn ls_takes_a_local_path_inside_the_directory() {
     let place = Place::new(Kind::Folder);
-    for name in ["key", "media/a", "media/b%20"] {
+    for name in ["key", "data/inner", "media/a", "media/b%20"] {
         write(&place, &format!("data/{name}"), "tea");
     }
     place.run("protect --files URL data/ -- true").ok();
+    assert_eq!(listed(&place, "URL data/key"), "key");
     assert_eq!(listed(&place, "data/media"), "media media/a media/b%20");
     assert_eq!(listed(&place, "data/media/b%20"), "media/b%20");
 }

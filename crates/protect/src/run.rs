@@ -71,7 +71,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
     let checked = start::check(config, catalog)?;
     let gates = Gates::bind(config)?;
     let monitoring = config.metrics.map(metrics::bind).transpose()?;
-    let directory = checked.directory.clone();
+    let (directory, missed_paths) = (checked.directory.clone(), checked.missed_paths.clone());
 
     let (end, ended) = channel();
     let (alarm, alarms) = channel();
@@ -122,6 +122,9 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
     // Its advice assumes that the next start is here.
     let _stopping = (!captures.has_successor()).then(|| notices::explain_slow_stop(config, &captures));
     gates.close(!config.command.is_empty());
+    if let Some(missed_paths) = missed_paths {
+        missed_paths.warn();
+    }
     Ok(close(config, &captures, exit))
 }
 

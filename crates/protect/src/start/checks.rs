@@ -1,5 +1,6 @@
 //! What a start checks before it touches a database, so that a mistake fences no other machine.
 
+use super::missed_paths::MissedPaths;
 use super::outage::outlast;
 use super::{ahead, directory, empty, exclusions};
 use crate::config::{Catalog, Config, Contact, IfEmpty, Target};
@@ -25,6 +26,7 @@ const NEIGHBORS_MAX: usize = 1_000;
 pub(crate) struct Checked {
     pub named: Vec<Named>,
     pub directory: Option<Directory>,
+    pub missed_paths: Option<Arc<MissedPaths>>,
     pub(super) tree: Option<Tree<OsFiles>>,
     pub(super) ownerships: Vec<Arc<Ownership>>,
 }
@@ -34,7 +36,8 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
         Target::Directory { excluded } => Some(excluded),
         Target::Exec | Target::File => None,
     };
-    let mut checked = Checked { named: Vec::new(), directory: None, tree: None, ownerships: Vec::new() };
+    let mut checked =
+        Checked { named: Vec::new(), directory: None, missed_paths: None, tree: None, ownerships: Vec::new() };
     for (url, path) in [(config.url.clone(), config.path.clone())].into_iter().chain(config.also.clone()) {
         let asked_at = Instant::now();
         let contact = catalog.check(&url)?;
@@ -72,6 +75,7 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
         ownership
             .directory
             .get_or_init(|| typed.as_ref().unwrap_or(&root).components().as_path().display().to_string());
+        checked.missed_paths = (!excluded.is_empty()).then(|| MissedPaths::follow(excluded, &config.path));
         let excluded = exclusions::decide(config, catalog, excluded, ownership.contact)?;
         let tree = directory::open(root, &excluded)?;
         checked.directory = Some(Directory { root: tree.root.clone(), excluded, ownership, is_new });

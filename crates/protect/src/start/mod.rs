@@ -6,6 +6,7 @@ mod clashes;
 mod directory;
 mod empty;
 mod exclusions;
+mod missed_paths;
 mod moved;
 mod outage;
 mod pattern_warnings;
@@ -80,7 +81,7 @@ pub(crate) fn run(
     launcher: &Launcher,
     checked: Checked,
 ) -> Result<Ready> {
-    let Checked { named, directory, mut tree, ownerships } = checked;
+    let Checked { named, directory, mut tree, ownerships, .. } = checked;
     let start = Start {
         config,
         catalog,

@@ -12,65 +12,15 @@ const LITERAL_SIGNS: &str = ",;|$'\"";
 pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &Path) {
     warn_of_ambiguity(pattern, directory);
     warn_of_shell_syntax(pattern, directory);
-    warn_of_link(pattern, patterns, directory);
-    warn_of_brackets(pattern, patterns, directory);
     if readings::of(pattern, directory).iter().all(|reading| reading.starts_with("*/") || reading.starts_with("**/*/"))
     {
         warn_of_leading_star(pattern, patterns);
-    }
-    let relative = pattern.trim_start_matches('/');
-    if [pattern, relative].iter().flat_map(|it| readings::of(it, directory)).all(|reading| reading == relative) {
-        warn_of_other_root(pattern, patterns, directory);
-    }
-    if let Some(path) = coverage::missed_by_bytes(pattern, patterns, directory) {
-        let advice = flag(&format!("/{}", glob::escape(&path.to_string_lossy())));
-        log!(
-            "warning: in {}, ? and […] match one byte, so it misses {}. Use *, or add `{advice}`",
-            flag(pattern),
-            path.display()
-        );
     }
     if pattern.starts_with('!') {
         log!(
             "warning: {} brings no path back from a plain pattern, or from a folder that is left out. Instead, that name is \
              uploaded from any folder in which only ** or the directory's own path would leave it out",
             flag(pattern)
-        );
-    }
-}
-
-/// A name such as `[id]` does not match itself.
-fn warn_of_brackets(pattern: &str, patterns: &[String], directory: &Path) {
-    let plain = pattern.trim_start_matches("./").trim_matches('/').to_owned();
-    let is_missed =
-        |path: &String| path.contains('[') && directory.join(path).exists() && !is_excluded(patterns, path.as_ref());
-    if let Some(path) = readings::of(pattern, directory).into_iter().chain([plain]).find(is_missed) {
-        let advice = flag(&format!("/{}", glob::escape(&path)));
-        log!("warning: in {}, brackets are a wildcard. To leave out {path}, add `{advice}`", flag(pattern));
-    }
-}
-
-/// A path from another machine or a container leads into no folder here. Its file may not exist yet.
-fn warn_of_other_root(pattern: &str, patterns: &[String], directory: &Path) {
-    let names = Vec::from_iter(
-        pattern.split('/').filter(|name| !["", "."].contains(name)).skip_while(|name| readings::is_any_name(name)),
-    );
-    let [first, _, ..] = names[..] else { return };
-    if first.starts_with('!') || directory.join(first).symlink_metadata().is_ok() {
-        return;
-    }
-    let is_inside = |start: &usize| {
-        names[*start] != ".." && (directory.ends_with(names[start - 1]) || directory.join(names[*start]).exists())
-    };
-    let rest = (1..names.len()).find(is_inside).map(|start| names[start..].join("/"));
-    if let Some(rest) =
-        rest.filter(|rest| !is_excluded(patterns, rest.as_ref()) && !coverage::matches_any(pattern, directory))
-    {
-        log!(
-            "warning: {} is read from inside {}, which has no folder {first}. To leave out {rest}, add `{}`",
-            flag(pattern),
-            directory.display(),
-            flag(&format!("/{rest}"))
         );
     }
 }
@@ -83,27 +33,6 @@ pub(super) fn warn_of_dropped(patterns: &[String], directory: &Path) {
             "warning: the last run had {}, and this one does not. What only that left out is now uploaded",
             flag(dropped)
         );
-    }
-}
-
-/// The shell follows a link, but a file is stored under its real path. No reading follows it, because deploys change it.
-fn warn_of_link(pattern: &str, patterns: &[String], directory: &Path) {
-    let Ok(root) = directory.canonicalize() else { return };
-    let plain = pattern.trim_start_matches("./").trim_matches('/').to_owned();
-    for typed in readings::of(pattern, directory).into_iter().chain([plain]) {
-        let path = root.join(typed.trim_start_matches("**/").trim_end_matches('/'));
-        let real = || {
-            let link = path.ancestors().find(|path| path.is_symlink())?;
-            let target = link.canonicalize().ok()?.join(path.strip_prefix(link).ok()?);
-            Some(target.strip_prefix(&root).ok()?.to_owned())
-        };
-        if let Some(real) = real().filter(|real| !real.as_os_str().is_empty() && !is_excluded(patterns, real)) {
-            let advice = flag(&format!("/{}", real.display()));
-            return log!(
-                "warning: {} does not follow a symbolic link. To leave out its target too, add `{advice}`",
-                flag(pattern)
-            );
-        }
     }
 }
 

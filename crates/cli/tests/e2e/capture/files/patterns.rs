@@ -255,3 +255,18 @@ fn push_leaves_an_excluded_database_here() {
         assert_eq!(place.restored("URL/secret.db"), "1");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_pattern_that_misses_a_path_created_after_the_start_is_named_once() {
+    let place = Place::new(Kind::Folder);
+    let start = "protect --quiet --files URL data/ --exclude data/current/.env --exclude '?.key' --exclude '[id]/key'";
+    let deploy = "sh -c 'cd data; mkdir v1 [id]; ln -s v1 current; touch current/.env é.key [id]/key'";
+    for program in [deploy, "true"] {
+        let run = place.run(&format!("{start} -- {program}"));
+        let said = run.fails(0, &[]);
+        for warning in ["`--exclude /v1/.env`", "misses é.key", "To leave out [id]/key"] {
+            assert_eq!(said.matches(warning).count(), 1, "{said}");
+        }
+    }
+}

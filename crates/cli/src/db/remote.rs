@@ -112,17 +112,24 @@ pub(super) fn retention(
 ) -> Result<()> {
     let described = Described::of(subject, nodes)?;
     let change = |current| window.filter(|window| window.0 != current);
-    let mut readable = subject.members.iter().filter_map(|member| described.get(member).ok());
     // With a database, the files follow its window at the next start.
-    let stored =
-        if subject.has_files && subject.members.is_empty() { Some(files::open(&subject.url, nodes)?) } else { None };
-    let changes_files = stored.as_ref().is_some_and(|stored| change(stored.contents().retention_ms).is_some());
-    if !yes && (changes_files || readable.any(|(_, contents)| change(contents.retention_ms).is_some())) {
-        ask_to_fence(subject)?;
-    }
-    if let Some(stored) = stored {
+    if subject.has_files && subject.members.is_empty() {
+        let stored = files::open(&subject.url, nodes)?;
+        let mut window = change(stored.contents().retention_ms);
+        // Scripts may rely on this form succeeding without `--yes`.
+        if window.is_some()
+            && !yes
+            && let Err(refusal) = ask_to_fence(subject)
+        {
+            eprintln!("highwater: warning: the retention is unchanged: {refusal:#}");
+            window = None;
+        }
         let set = |window| stored.take_over().and_then(|takeover| takeover.set_retention(window)).map_err(failure);
         return files::retention(&stored, window, set, json);
+    }
+    let mut readable = subject.members.iter().filter_map(|member| described.get(member).ok());
+    if !yes && readable.any(|(_, contents)| change(contents.retention_ms).is_some()) {
+        ask_to_fence(subject)?;
     }
     let scratch = scratch_directory()?;
     each::run(subject, json, &|member, page| {

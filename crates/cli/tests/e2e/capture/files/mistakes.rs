@@ -96,6 +96,7 @@ fn the_retention_of_files_is_set_without_a_database() {
     write(&place, "data/b", "two");
     assert!(running.stop().contains("with 7 days of history"));
 
+    place.run("db retention URL 9d").fails(0, &["the retention is unchanged", "--yes"]);
     place.run("db retention URL 9d --yes").ok();
     place.sql("URL data/", "data/new.db", CREATE).ok();
     assert_eq!((days(), listed(&place, "URL")), (Some(9), "a b new.db".to_owned()));

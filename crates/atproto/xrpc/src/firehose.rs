@@ -3,6 +3,7 @@
 //! tungstenite parses what clients send. Sending bypasses its write buffer, which would copy each message for each subscriber.
 
 pub(crate) mod handshake;
+pub(crate) mod holds;
 mod message;
 mod outgoing;
 pub(crate) mod socket;
@@ -20,10 +21,11 @@ use crate::error::{Error, Name, Result};
 use axum::http::{HeaderValue, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
+use highwater_host::CursorRefused;
 use highwater_host::subscription::{Delivery, Subscription};
-use highwater_host::{CursorRefused, Host};
 use highwater_http::permits::{Full, Permit};
 use highwater_pds::{cursor, frame};
+use holds::Release;
 use hyper_util::rt::TokioIo;
 use socket::{Ended, Frames, Next, POLICY};
 use std::net::IpAddr;
@@ -81,7 +83,7 @@ impl Subscriber {
             };
             error.with(header::RETRY_AFTER, HeaderValue::from(RETRY_S))
         })?;
-        let frames = SubscriptionFrames::begin(&context.host, cursor)?;
+        let frames = SubscriptionFrames::begin(context, cursor)?;
         if cursor.is_none() {
             context.joins_without_cursor.fetch_add(1, Ordering::Release);
         }
@@ -96,7 +98,7 @@ impl Subscriber {
 
     /// The cursor that continues after what [`Self::next`] has returned. `None` during a read and after the end.
     pub fn cursor(&self) -> Option<u64> {
-        if let SubscriptionFrames::Idle(subscription) = &self.frames { Some(subscription.cursor()) } else { None }
+        if let SubscriptionFrames::Idle(subscription, _) = &self.frames { Some(subscription.cursor()) } else { None }
     }
 
     /// What to send next. Cancelling it loses nothing.
@@ -110,8 +112,8 @@ impl Subscriber {
 
 /// Adapts a subscription to a socket, moving disk reads to a blocking thread.
 enum SubscriptionFrames {
-    /// Idle.
-    Idle(Box<Subscription>),
+    /// Idle, and possibly held before its first event.
+    Idle(Box<Subscription>, Option<Release>),
     /// A disk read is running.
     Reading(JoinHandle<(Box<Subscription>, Option<Delivery>)>),
     /// The subscription has ended, with a reason and an optional error frame.
@@ -119,9 +121,11 @@ enum SubscriptionFrames {
 }
 
 impl SubscriptionFrames {
-    fn begin(host: &Host, cursor: Option<u64>) -> Result<Self> {
-        match host.subscribe(cursor) {
-            Ok(subscription) => Ok(Self::Idle(Box::new(subscription))),
+    fn begin(context: &Context, cursor: Option<u64>) -> Result<Self> {
+        match context.host.subscribe(cursor) {
+            Ok(subscription) => {
+                Ok(Self::Idle(Box::new(subscription), cursor.and_then(|cursor| context.holds.begin(cursor))))
+            }
             Err(refused @ CursorRefused::Future { .. }) => {
                 Ok(Self::Finished("FutureCursor", Some(frame::error("FutureCursor", &refused.to_string()))))
             }
@@ -132,7 +136,7 @@ impl SubscriptionFrames {
     /// The subscription's ID, while it is idle.
     fn id(&self) -> Option<u64> {
         match self {
-            Self::Idle(subscription) => Some(subscription.id()),
+            Self::Idle(subscription, _) => Some(subscription.id()),
             Self::Reading(_) | Self::Finished(..) => None,
         }
     }
@@ -144,7 +148,7 @@ impl SubscriptionFrames {
                 Self::Finished(..) => return None,
                 Self::Reading(reading) => match reading.await {
                     Ok((subscription, delivery)) => {
-                        *self = Self::Idle(subscription);
+                        *self = Self::Idle(subscription, None);
                         if delivery.is_some() {
                             return delivery;
                         }
@@ -154,7 +158,11 @@ impl SubscriptionFrames {
                         return None;
                     }
                 },
-                Self::Idle(subscription) => {
+                Self::Idle(subscription, held) => {
+                    if let Some(release) = held {
+                        release.wait().await;
+                        *held = None;
+                    }
                     subscription.ready().await;
                     if !subscription.reads_disk() {
                         if let Some(delivery) = subscription.take() {
@@ -162,7 +170,8 @@ impl SubscriptionFrames {
                         }
                         continue;
                     }
-                    let Self::Idle(mut subscription) = std::mem::replace(self, Self::Finished("internal error", None))
+                    let Self::Idle(mut subscription, _) =
+                        std::mem::replace(self, Self::Finished("internal error", None))
                     else {
                         return None;
                     };

@@ -100,6 +100,7 @@ pub use compat::*;
 pub use context::{Context, Dependencies};
 pub use directory::audit::check_identities;
 pub use error::{Error, Name};
+pub use firehose::holds::SubscriptionHold;
 pub use options::Options;
 pub use quota::Party;
 pub use request::{auth, call, context, sessions};

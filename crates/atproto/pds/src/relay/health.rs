@@ -164,6 +164,8 @@ pub struct Health {
     ahead_at: Option<u64>,
     /// The highest number at startup, until the relay's cursor has passed it. `None` if it had no cursor then.
     startup_seq: Option<u64>,
+    /// Its stored cursor, until it reports one after the startup.
+    unverified: Option<u64>,
     /// The events up to this one began no check, so a startup resumes none for them.
     exempt_through: u64,
     phase: Phase,

@@ -1,6 +1,7 @@
 //! Runs the relay decisions against a model of indigo, with seeded writes, outages, strangers and restarts.
 
 mod gaps;
+mod outages;
 mod restarts;
 
 use super::delivery::{Finding, Lookup};
@@ -73,6 +74,8 @@ struct World {
     future_cursor: u64,
     future_checks: FutureChecks,
     cursors: BTreeSet<u64>,
+    /// A subscription waits for a check.
+    is_held: bool,
     /// The second of each event.
     times: Vec<u64>,
     has_stranger: bool,
@@ -127,6 +130,7 @@ impl World {
         self.future_cursor = 0;
         self.future_checks = FutureChecks::default();
         self.cursors.clear();
+        self.is_held = false;
         self.tick_server();
         assert_eq!((self.health.fault(), self.requests), (fault, requests), "seed {}: a restart", self.seed);
     }
@@ -169,9 +173,9 @@ impl World {
         self.health.crawl_requested(self.local().now, result);
     }
 
-    /// Makes the calls of the server's thread for one relay, in its order.
-    fn tick_server(&mut self) {
-        let (local, relay, empty) = (self.local(), &self.relay, Report::default());
+    /// Gives `calls` the relay's response to `getHostStatus`, and the report that the monitor takes.
+    fn with_response(&mut self, calls: impl FnOnce(&mut Self, Check<'_>, Option<&Report>)) {
+        let (relay, empty) = (&self.relay, Report::default());
         let (seq, accounts) = (Some(relay.reported as u64), Some(relay.counted.len() as u64));
         let status = match relay.condition {
             Condition::GaveUp => "offline",
@@ -187,12 +191,49 @@ impl World {
             _ if !relay.knows_host => (Check::HostNotFound, Some(&empty)),
             _ => (Check::Reported(&full), Some(&full)),
         };
-        if self.future_checks.is_due(local.now, self.future_cursor) {
-            self.requests += 1;
-            self.future_checks.checked(local.now, self.future_cursor, check);
-            self.health.subscriber_checked(local, Some(self.future_cursor), check);
-            self.store();
+        calls(self, check, report);
+    }
+
+    fn stop_cleanly(&mut self) {
+        let local = Local { subscribed: false, ..self.local() };
+        if !self.health.needs_final_check(local.seq) {
+            return;
         }
+        self.with_response(|world, check, _| {
+            world.observe(check);
+            world.health.checked(local, local.seq, check);
+        });
+        if let Some(cursor) = self.health.final_cursor_to_look_up() {
+            self.look_up(local, cursor);
+        }
+        self.store();
+    }
+
+    fn check_for_subscriber(&mut self, rejected: Option<u64>, check: Check<'_>) {
+        self.requests += 1;
+        let rollback = self.health.unverified_cursor().and_then(|_| self.find_rollback(check));
+        self.health.introduction().expect_accounts(ACCOUNTS, self.state.sequence.durable);
+        self.health.subscriber_checked(self.local(), rejected, check);
+        if let Some(cursor) = rollback {
+            self.health.found_rollback(cursor);
+        }
+        self.store();
+    }
+
+    fn tick_server(&mut self) {
+        self.with_response(Self::tick_with);
+    }
+
+    /// Makes the calls of the server's thread for one relay, in its order.
+    fn tick_with(&mut self, check: Check<'_>, report: Option<&Report>) {
+        let local = self.local();
+        if self.future_checks.is_due(local.now, self.future_cursor) {
+            self.check_for_subscriber(Some(self.future_cursor), check);
+            self.future_checks.checked(local.now, self.future_cursor, check);
+        } else if self.is_held {
+            self.check_for_subscriber(None, check);
+        }
+        self.is_held = false;
         let fault = self.health.fault();
         self.health.tick(local, local.seq);
         let is_scheduled = self.monitor.tick(local);
@@ -217,9 +258,7 @@ impl World {
                 self.look_up(local, cursor);
             }
         } else if is_introduction_due {
-            self.requests += 1;
-            self.health.introduction().expect_accounts(ACCOUNTS, local.seq);
-            self.health.subscriber_checked(local, None, check);
+            self.check_for_subscriber(None, check);
             self.health.introduction().checked(local, check);
         } else {
             return;
@@ -253,23 +292,24 @@ impl World {
         self.events[..index].iter().rposition(|event| event.0 == account).map(rev)
     }
 
+    fn find_rollback(&self, check: Check<'_>) -> Option<u64> {
+        let events = self.health.events_to_verify(check)?;
+        let passed = self.events.iter().enumerate().filter(|(index, _)| events.contains(&(*index as u64 + 1)));
+        let commits = Vec::from_iter(passed.map(|(index, &(account, _))| Commit {
+            account: AccountId(account),
+            since: self.rev_before(account, index),
+            rev: rev(index),
+        }));
+        let look_up = |AccountId(account)| {
+            Some((Lookup::Active(self.relay.revs.get(&account).copied()), self.rev_before(account, self.events.len())))
+        };
+        rollback::is_confirmed(&commits, &Vec::from_iter((0..ACCOUNTS).map(AccountId)), look_up)
+            .then_some(*events.end())
+    }
+
     fn observe(&mut self, check: Check<'_>) {
-        if let Some(events) = self.health.events_to_verify(check) {
-            let passed = self.events.iter().enumerate().filter(|(index, _)| events.contains(&(*index as u64 + 1)));
-            let commits = Vec::from_iter(passed.map(|(index, &(account, _))| Commit {
-                account: AccountId(account),
-                since: self.rev_before(account, index),
-                rev: rev(index),
-            }));
-            let look_up = |AccountId(account)| {
-                Some((
-                    Lookup::Active(self.relay.revs.get(&account).copied()),
-                    self.rev_before(account, self.events.len()),
-                ))
-            };
-            if rollback::is_confirmed(&commits, &Vec::from_iter((0..ACCOUNTS).map(AccountId)), look_up) {
-                self.health.found_rollback(*events.end());
-            }
+        if let Some(cursor) = self.find_rollback(check) {
+            self.health.found_rollback(cursor);
         }
         let sent = Sent { replayed_after: self.cursors.first().copied().unwrap_or(u64::MAX), joins: self.joins };
         self.health.introduction().expect_accounts(ACCOUNTS, self.state.sequence.durable);
@@ -295,8 +335,9 @@ impl World {
             relay.connection = Some(if relay.cursor > 0 { relay.cursor.max(self.expired_through) } else { newest });
             self.cursors.extend((relay.cursor > 0).then_some(relay.cursor as u64));
             self.joins += u64::from(relay.cursor == 0);
+            self.is_held |= self.health.unverified_cursor().is_some_and(|after| relay.cursor as u64 > after);
         }
-        if let Some(read) = relay.connection.filter(|read| *read < newest && is_reading) {
+        if let Some(read) = relay.connection.filter(|read| *read < newest && is_reading && !self.is_held) {
             for (index, &(account, is_announcement)) in self.events.iter().enumerate().skip(read) {
                 if relay.unresolved.contains(&account) {
                     continue;
@@ -327,6 +368,7 @@ impl World {
         self.has_stranger = true;
         self.joins += u64::from(cursor.is_none());
         self.cursors.extend(cursor);
+        self.is_held |= self.health.unverified_cursor().is_some_and(|after| cursor > Some(after));
     }
 
     /// Strangers and restarts, which must change no verdict.
@@ -455,112 +497,4 @@ fn with_reading_relay(seed: u64, seconds: u64) -> (World, SplitMix) {
     world.request_crawl();
     world.run(seconds, &mut random);
     (world, random)
-}
-
-/// Regression: the pause after a crawl request went on although that request had worked.
-#[test]
-fn relay_that_gives_up_or_drops_the_method_is_asked_before_any_alarm() {
-    for condition in [Condition::GaveUp, Condition::WithoutStatus, Condition::WithoutMethods] {
-        for seconds in 55..200 {
-            let (mut world, mut random) = with_reading_relay(seconds, seconds);
-            world.relay.condition = condition;
-            world.send(0, false);
-            for _ in 0..300 {
-                world.run(1, &mut random);
-                assert_eq!(world.health.fault(), None, "{condition:?} after {seconds} s");
-            }
-            assert_eq!(world.relay.connection, Some(world.events.len()));
-        }
-    }
-}
-
-#[test]
-fn relay_that_gives_up_on_a_crawl_request_is_asked_again() {
-    let (mut world, mut random) = with_reading_relay(0, 1_300);
-    world.relay.condition = Condition::CutOff;
-    world.send(0, false);
-    world.run(190, &mut random);
-    world.relay.condition = Condition::GaveUp;
-    world.run(130, &mut random);
-    assert_eq!((world.health.fault(), world.relay.cursor), (None, world.events.len()));
-}
-
-/// Regression: only a probe told a resting cursor from a stall, and a startup sends none.
-#[test]
-fn restart_tells_a_resting_cursor_from_a_stall_without_an_event() {
-    for (condition, is_fault) in [(Condition::Up, false), (Condition::Throttled, true)] {
-        for seed in 0..20 {
-            let (mut world, mut random) = with_reading_relay(seed, 130);
-            world.relay.condition = condition;
-            for event in 0..50 {
-                world.send(event % ACCOUNTS, false);
-            }
-            let events = world.events.len();
-            for _ in 0..2 {
-                world.restart();
-                world.run(70, &mut random);
-                assert_eq!((world.is_reported(), world.events.len()), (is_fault, events), "seed {seed}");
-            }
-            world.request_crawl();
-            world.run(130, &mut random);
-            assert_eq!(world.health.fault().is_some(), is_fault, "seed {seed}");
-        }
-    }
-}
-
-/// Regression: a relay that was new or had lost its data heard nothing until a write.
-#[test]
-fn relay_that_connects_unasked_to_an_idle_pds_hears_of_every_account() {
-    let (mut world, mut random) = with_new_relay(0, Condition::Up);
-    for _ in 0..2 {
-        world.run(70, &mut random);
-        assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS));
-        world.restart();
-        world.relay = Relay { knows_host: true, ..Relay::default() };
-    }
-}
-
-/// Regression: an earlier sign of life excused a dead relay for as long as anyone subscribed.
-#[test]
-fn dead_relay_is_a_fault_at_the_same_time_with_and_without_a_stranger() {
-    use Condition::{Down, Removed, Up, WithoutMethods, WithoutStatus};
-    for before in [Up, WithoutStatus, WithoutMethods] {
-        for after in [Down, Removed] {
-            let found = [false, true].map(|has_stranger| {
-                let (mut world, mut random) = with_reading_relay(0, 130);
-                world.has_stranger = has_stranger;
-                world.relay.condition = before;
-                world.send(0, false);
-                world.run(100, &mut random);
-                world.relay.condition = after;
-                world.send(0, false);
-                let found = (1..=125).find(|_| {
-                    world.run(1, &mut random);
-                    world.health.fault().is_some()
-                });
-                world.restart();
-                world.relay.condition = before;
-                world.send(0, false);
-                world.run(70, &mut random);
-                assert_eq!(world.health.fault(), None, "{before:?} again after {after:?}");
-                found
-            });
-            assert!(found[0] >= Some(60) && found[0] == found[1], "{before:?}, then {after:?}: {found:?}");
-        }
-    }
-}
-
-#[test]
-fn relay_without_cursors_gets_few_requests_from_a_busy_pds() {
-    for condition in [Condition::Down, Condition::Removed, Condition::WithoutStatus, Condition::WithoutMethods] {
-        let (mut world, mut random) = with_reading_relay(0, 130);
-        world.relay.condition = condition;
-        world.has_stranger = true;
-        world.requests = 0;
-        for second in 0..3_600 {
-            world.send(second % ACCOUNTS, false);
-            world.run(1, &mut random);
-        }
-        assert!(world.requests < 5 * 60, "{condition:?}: {} in an hour", world.requests);
-    }
 }

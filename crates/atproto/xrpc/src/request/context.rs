@@ -3,6 +3,7 @@
 use crate::auth::Authenticator;
 use crate::dpop::{self, Seen};
 use crate::findings::Findings;
+use crate::firehose::holds::{Holds, SubscriptionHold};
 use crate::firehose::{Permits, SubscriberAddresses};
 use crate::identity::Cache;
 use crate::limits::Limits;
@@ -60,6 +61,7 @@ pub struct Context {
     pub(crate) subscriber_addresses: SubscriberAddresses,
     pub(crate) joins_without_cursor: AtomicU64,
     pub(crate) replayed_after: AtomicU64,
+    pub(crate) holds: Holds,
     pub(crate) future_cursor: AtomicU64,
     /// The memory budget for request bodies, in KiB.
     pub(crate) bodies: Pool,
@@ -115,6 +117,7 @@ impl Context {
             subscriber_addresses: SubscriberAddresses::default(),
             joins_without_cursor: AtomicU64::new(0),
             replayed_after: AtomicU64::new(u64::MAX),
+            holds: Holds::default(),
             future_cursor: AtomicU64::new(0),
             limits: Limits::new(options.rates.clone()),
             uploads: Pool::new(options.uploads_max, "uploads"),
@@ -170,6 +173,12 @@ impl Context {
     #[must_use]
     pub fn sent(&self) -> Sent {
         Sent { replayed_after: self.replayed_after.load(Ordering::Acquire), joins: self.joins_without_cursor() }
+    }
+
+    /// Gives a hold on each subscription that resumes above `cursor`, until the receiver is dropped.
+    #[must_use]
+    pub fn hold_subscriptions_above(&self, cursor: u64) -> std::sync::mpsc::Receiver<SubscriptionHold> {
+        self.holds.above(cursor)
     }
 
     /// The last cursor that got `FutureCursor`, or 0.

@@ -1,6 +1,8 @@
 //! Tests when the PDS sends crawl requests, which ask a relay to subscribe to its firehose, and how it reports the
 //! results. Also tests the warning about the relay budget, the number of events that a relay reads per hour.
 
+mod restarts;
+
 use super::{create, operate};
 use crate::fixture::{ProcessOutput, Server, folder, highwater, program, text, wait_for};
 use highwater_client::websocket::{Message, WebSocket, WebSocketOptions};

@@ -271,6 +271,7 @@ impl PdsNode {
             Context::new(host.clone(), xrpc_options(settings, zone), dependencies)
                 .with_services(settings.services.clone()),
         );
+        relays.hold_subscriptions(&context);
         let routers = Routers {
             xrpc: highwater_xrpc::router(context.clone()),
             operator: operator::router(context.clone(), relays.clone()),
@@ -376,13 +377,14 @@ impl PdsService {
         move || page.borrow().as_ref().map(|page| page.0.clone())
     }
 
-    /// Disconnects the firehose subscribers. Writes continue.
+    /// Disconnects the firehose subscribers, and records what the relays have read. Writes continue.
     pub async fn disconnect_subscribers(&self) {
         self.node.gateway.close();
         let Some(page) = self.node.page.borrow().clone() else { return };
         if tokio::time::timeout(CLOSE_TIMEOUT, page.1.close()).await.is_err() {
             tracing::warn!(event = "sockets_cut", "firehose subscribers were disconnected at shutdown");
         }
+        page.2.check_before_stop(&page.1).await;
     }
 
     /// Shuts the PDS down, after requests have stopped.

@@ -4,6 +4,7 @@
 //! it to subscribe with `requestCrawl`.
 
 mod requests;
+mod restarts;
 
 use crate::config::PdsSettings;
 use highwater_api::pds_status;
@@ -18,15 +19,16 @@ use highwater_pds::relay::delivery::Lookup;
 use highwater_pds::relay::health::{Fault, Health};
 use highwater_pds::relay::introduction::Introduction;
 use highwater_pds::relay::subscriptions::FutureChecks;
-use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction, rollback};
+use highwater_pds::relay::{CRAWL_MS, Crawl, Local, Monitor, Report, events_in_last_hour, introduction};
 use highwater_pds::{AccountId, Fact};
-use highwater_xrpc::Context;
 use highwater_xrpc::operator::{Announcer, CrawlOutcome};
+use highwater_xrpc::{Context, SubscriptionHold};
 use requests::{HostStatus, RelayError, text};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::panic::resume_unwind;
 use std::path::Path;
+use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -41,6 +43,8 @@ struct RelayState {
     monitor: Monitor,
     health: Health,
     future_checks: FutureChecks,
+    /// The subscriptions that wait for a check.
+    holds: Option<Receiver<SubscriptionHold>>,
     report: Report,
     checked_ms: Option<u64>,
     /// Why the last status check failed.
@@ -52,6 +56,8 @@ struct RelayState {
 struct Relay {
     url: String,
     state: Mutex<RelayState>,
+    /// Held during a tick, so that it stores no older verdict over that of the final check.
+    checking: Mutex<()>,
 }
 
 impl Relay {
@@ -107,6 +113,7 @@ impl Relays {
         let clock = SystemClock::new();
         let relay = |url: &String| Relay {
             url: url.clone(),
+            checking: Mutex::default(),
             state: RelayState {
                 monitor: monitor.clone(),
                 health: load_health(&host, url, clock.monotonic()),
@@ -142,7 +149,8 @@ impl Relays {
     }
 
     fn tick(&self, relay: &Relay, context: &Context) {
-        self.check_future_cursor(relay, context);
+        let _checking = relay.checking.locked();
+        self.check_subscribers_cursors(relay, context);
         let probing = self.probing.locked();
         // Read first, so that every counted subscription is already among the subscribers.
         let joins = context.joins_without_cursor();
@@ -170,15 +178,14 @@ impl Relays {
             if needs_crawl {
                 self.request_crawl(relay, local);
             }
-            self.look_up_unconfirmed(relay, local.subscribed);
+            let cursor = relay.lock_state().health.cursor_to_look_up(self.clock.monotonic());
+            if let Some(cursor) = cursor {
+                self.look_up_unconfirmed(relay, cursor, local.subscribed);
+            }
         } else if is_introduction_due {
-            // Any subscriber can prompt this check, so its failure must not affect the relay's health.
-            let response = self.host_status(relay);
+            let response = self.check_for_subscriber(relay, context, None);
             let afterwards = self.local(local.subscribed);
-            let mut state = relay.lock_state();
-            self.host.state(|pds| state.health.expect_accounts(pds));
-            state.health.subscriber_checked(afterwards, None, response.check());
-            state.health.introduction().checked(afterwards, response.check());
+            relay.lock_state().health.introduction().checked(afterwards, response.check());
         } else {
             return;
         }
@@ -196,38 +203,8 @@ impl Relays {
         self.store(&relay.url, &health);
     }
 
-    /// Finds out whether a cursor that got `FutureCursor` was this relay's.
-    fn check_future_cursor(&self, relay: &Relay, context: &Context) {
-        let cursor = context.future_cursor();
-        if !relay.lock_state().future_checks.is_due(self.clock.monotonic(), cursor) {
-            return;
-        }
-        let response = self.host_status(relay);
-        let local = self.local(context.subscribers() > 0);
-        relay.lock_state().future_checks.checked(local.now, cursor, response.check());
-        // Stored before it shows, so that no restart clears it.
-        let mut health = relay.lock_state().health.clone();
-        health.subscriber_checked(local, Some(cursor), response.check());
-        self.store(&relay.url, &health);
-        relay.lock_state().health.subscriber_checked(local, Some(cursor), response.check());
-    }
-
-    /// The relay's cursor, if lookups show that it has skipped commits because of a rollback.
-    fn find_rollback(&self, relay: &Relay, response: &HostStatus) -> Option<u64> {
-        let events = relay.lock_state().health.events_to_verify(response.check())?;
-        let cursor = *events.end();
-        let accounts = self.host.state(|state| Introduction::default().owed_accounts(state));
-        let look_up = |account| {
-            let read_row = || self.host.state(|state| state.accounts.get(&account).cloned());
-            let lookup = self.repo_status(relay, read_row()?.did.as_str()).ok()?;
-            Some((lookup, read_row()?.head.map(|head| head.rev)))
-        };
-        rollback::is_confirmed(&self.host.first_commits(events), &accounts, look_up).then_some(cursor)
-    }
-
     /// Tells a resting or unreported cursor from a stall without sending an event.
-    fn look_up_unconfirmed(&self, relay: &Relay, subscribed: bool) {
-        let Some(cursor) = relay.lock_state().health.cursor_to_look_up(self.clock.monotonic()) else { return };
+    fn look_up_unconfirmed(&self, relay: &Relay, cursor: u64, subscribed: bool) {
         let is_sample = relay.lock_state().health.needs_only_sample();
         let accounts = if is_sample { self.sample_after(cursor) } else { self.host.accounts_after(cursor) };
         let Some(accounts) = accounts else { return self.check_by_crawl(relay, subscribed) };
@@ -339,19 +316,13 @@ impl Relays {
         drop(relay_state);
         let sent = context.sent();
         let (afterwards, newest) = self.after_response(local, &response);
-        let apply = |health: &mut Health| {
+        let mut state = self.update(relay, |health| {
             if let Some(cursor) = rollback {
                 health.found_rollback(cursor);
             }
             self.host.state(|state| health.observe(state, sent, response.check()));
             health.checked(afterwards, newest, response.check());
-        };
-        // Stored before it shows, so that no restart clears a reported problem. The status does not wait for the write.
-        let mut health = relay.lock_state().health.clone();
-        apply(&mut health);
-        self.store(&relay.url, &health);
-        let mut state = relay.lock_state();
-        apply(&mut state.health);
+        });
         let report = response.report;
         match &report {
             Ok(report) => self.log_changes(&relay.url, &state.report, report),
@@ -375,6 +346,16 @@ impl Relays {
         crawl
     }
 
+    /// Stores a change before it shows, so that no restart clears a reported problem. The status does not wait for that.
+    fn update<'a>(&self, relay: &'a Relay, change: impl Fn(&mut Health)) -> MutexGuard<'a, RelayState> {
+        let mut health = relay.lock_state().health.clone();
+        change(&mut health);
+        self.store(&relay.url, &health);
+        let mut state = relay.lock_state();
+        change(&mut state.health);
+        state
+    }
+
     fn store(&self, relay: &str, health: &Health) {
         let values = self.host.state(|state| health.unstored_values(state, relay));
         if !values.is_empty()
@@ -396,6 +377,11 @@ impl Relays {
         }
         if fault == Fault::Unread && relay.lock_state().health.awaits_first_crawl() {
             return Some("has not been told of this PDS's accounts. Run `highwater pds announce --force`".to_owned());
+        }
+        if fault == Fault::Unread && relay.lock_state().health.is_absent_since_startup() {
+            let text = "has not confirmed the last events from before this PDS started, and may lack them. Run \
+                        `highwater pds announce --force`";
+            return Some(text.to_owned());
         }
         let subscribed = !self.host.status().subscribers.is_empty();
         let now = self.host.now();
@@ -523,9 +509,7 @@ impl Announcer for Relays {
 
     fn accounts_resent(&self) {
         for relay in &self.relays {
-            relay.lock_state().health.introduction().resent();
-            let health = relay.lock_state().health.clone();
-            self.store(&relay.url, &health);
+            drop(self.update(relay, |health| health.introduction().resent()));
         }
     }
 

@@ -52,6 +52,13 @@ impl Health {
         (last < cursor && self.startup_seq.is_some() && self.ahead_at.is_none()).then(|| last + 1..=cursor)
     }
 
+    /// A subscription that resumes above this cursor waits for a check. It may be the relay after a rollback, and the
+    /// next commits would replace the lost revisions that prove it.
+    #[must_use]
+    pub fn unverified_cursor(&self) -> Option<u64> {
+        self.unverified
+    }
+
     /// The relay has skipped events up to `cursor`, because a lost run had used their numbers.
     pub fn found_rollback(&mut self, cursor: u64) {
         self.ahead_at = self.ahead_at.max(Some(cursor));
@@ -71,6 +78,9 @@ impl Health {
 
     pub(super) fn find_ahead(&mut self, local: Local, check: Check<'_>) {
         let (_, cursor) = check.status_and_cursor();
+        if cursor.is_some() {
+            self.unverified = None;
+        }
         self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
     }
 

@@ -64,6 +64,7 @@ impl Health {
             ahead_at: ahead.or(withheld),
             cause,
             startup_seq: cursor.seq().map(|_| state.sequence.ceiling()),
+            unverified: cursor.seq(),
             exempt_through: exempt.map_or(newest, |entry| entry.number.max(number)),
             phase: if needs_check { Phase::Unchecked } else { Phase::Quiet },
             introduction: Introduction::load(state, url),
@@ -84,6 +85,25 @@ impl Health {
         if matches!(self.verdict, Verdict::Unknown(_)) {
             self.verdict = Verdict::Behind;
         }
+    }
+
+    /// Whether to check the relay before a clean stop. A startup dials no relay, so it cannot confirm these writes.
+    #[must_use]
+    pub fn needs_final_check(&self, newest: u64) -> bool {
+        let is_waiting = newest > self.newest || !self.is_idle() && self.verdict == Verdict::Behind;
+        is_waiting && self.cursor.seq() > Some(0) && self.fault().is_none()
+    }
+
+    /// As [`Self::cursor_to_look_up`], after that check. There is no time to wait for the cursor to move.
+    #[must_use]
+    pub fn final_cursor_to_look_up(&self) -> Option<u64> {
+        self.cursor.seq().filter(|cursor| *cursor > 0 && self.verdict == Verdict::Behind)
+    }
+
+    /// Whether the fault is only that events from before the startup are unconfirmed. The relay may have them.
+    #[must_use]
+    pub fn is_absent_since_startup(&self) -> bool {
+        self.phase == Phase::Unchecked && self.verdict == Verdict::Unanswered
     }
 
     /// A cursor that was ahead, if it must still be stored. Once the sequence has passed it, no check finds it ahead.

@@ -147,25 +147,22 @@ fn stored_evidence_matches_the_golden_file() {
 
 #[test]
 fn overtaken_rollback_is_found_despite_strangers_and_restarts() {
+    use Condition::{CutOff, Down};
     for seed in 0..50 {
-        for absence in [Condition::Down, Condition::CutOff] {
+        for (absence, writer) in [(Down, 0), (Down, 1), (CutOff, 0), (CutOff, 1)] {
             let (mut world, mut random) = with_reading_relay(seed, 130);
             world.relay.condition = absence;
             let cursor = world.roll_back();
             world.subscribe_stranger([None, Some(0), Some(1)][random.below(3) as usize]);
             world.write(3);
-            world.send(1, false);
-            world.send(1, false);
+            // A later commit of the same account replaces the lost revision at the relay.
+            world.send(writer, false);
+            world.send(writer, false);
             world.run(1 + random.below(20), &mut random);
             world.disturb(&mut random);
             world.relay.condition = Condition::Up;
             world.run(70, &mut random);
-            // The relay may have read on before its first check.
-            let first_report = |at| (cursor..=cursor + 2).contains(&at);
-            assert!(
-                matches!(world.health.fault(), Some(Fault::Ahead(at)) if first_report(at)),
-                "{absence:?}, seed {seed}"
-            );
+            assert_eq!(world.health.fault(), Some(Fault::Ahead(cursor)), "{absence:?}, {writer}, seed {seed}");
         }
     }
 }

@@ -186,3 +186,30 @@ fn startup_without_an_unconfirmed_write_makes_no_request() {
         assert_eq!((world.requests, world.health.fault()), (0, None));
     }
 }
+
+/// Regression: a write that the relay had read just before a stop became a fault, which a stranger could end.
+#[test]
+fn write_before_a_clean_stop_is_a_fault_only_if_it_was_unread() {
+    use Condition::{CutOff, Down, GaveUp, Throttled, Up};
+    for (before, fault) in [(Up, None), (Throttled, Some(Fault::Unread)), (Down, Some(Fault::Unread))] {
+        for after in [CutOff, Down, GaveUp] {
+            for seconds in 1..5 {
+                let (mut world, mut random) = with_reading_relay(seconds, 130);
+                world.relay.condition = before;
+                world.send(0, false);
+                world.send(1, false);
+                let events = world.events.len();
+                world.run(seconds, &mut random);
+                world.stop_cleanly();
+                world.relay.condition = after;
+                world.restart();
+                world.requests = 0;
+                world.run(130, &mut random);
+                assert_eq!((world.health.fault(), world.requests), (fault, 0), "{before:?}, then {after:?}");
+                world.subscribe_stranger(Some(events as u64));
+                world.run(130, &mut random);
+                assert_eq!((world.health.fault(), world.events.len()), (fault, events), "{before:?}, then {after:?}");
+            }
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Tests what the PDS finds out from a relay around a restart.
+
+use super::*;
+use crate::fixture::copy_folder;
+use crate::pds::newest;
+use serde_json::json;
+
+/// Regression: a write just before a stop stayed unconfirmed, and a later post hid an unmarked restore.
+#[test]
+fn stop_confirms_the_last_write_and_a_rollback_is_found_before_the_relay_reads_on() {
+    let (folder, relay) = (folder(), Relay::start());
+    let mut server = Server::new(folder.path());
+    server.restart();
+    let account = create(&server, &[]);
+    server.terminate();
+    let write_and_deliver = |server: &Server, key| {
+        account.write(server, key, "text");
+        let rev = &operate(server, &["account", "show", &account.did])["rev"];
+        *relay.repo_response.lock().expect("intact") = (200, json!({ "active": true, "rev": rev }).to_string());
+    };
+    relay.respond_with(200, r#"{"status":"active","seq":3}"#);
+    server.options = ["--pds-relays", &relay.url, "--pds-check-on-boot", "true"].map(str::to_owned).to_vec();
+    server.restart();
+    wait_for("the announcement", || (newest(&server) == 6).then_some(()));
+    write_and_deliver(&server, "kept");
+    server.terminate();
+    let backup = folder.path().join("backup");
+    copy_folder(&server.data, &backup);
+
+    server.options.truncate(2);
+    relay.requests(0);
+    server.restart();
+    read_until(&mut subscribe(&server, "?cursor=6"), "kept");
+    assert_eq!(relay.requests(0), Some(Vec::new()), "nothing is left to confirm");
+    write_and_deliver(&server, "lost");
+    server.kill();
+
+    server.data = backup;
+    relay.respond_with(503, "{}");
+    server.restart();
+    account.write(&server, "skipped", "text");
+    account.write(&server, "later", "text");
+    read_until(&mut subscribe(&server, "?cursor=1"), "later");
+    relay.respond_with(200, r#"{"status":"active","seq":8}"#);
+    read_until(&mut subscribe(&server, "?cursor=8"), "later");
+    write_and_deliver(&server, "last");
+    assert!(wait_for("the problem", || relay_problem(&server)).contains("--min-seq 8`"));
+}

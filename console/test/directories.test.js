@@ -132,7 +132,7 @@ test("the verdict follows the writer, its files and the record", async () => {
     [{ rollback: { finished: false } }, "A rollback has not finished"],
     [{ moving_from: "file:///old" }, "The move from file:///old has not finished"],
     [{ damage: { databases: ["a.db"] } }, "Stored data is corrupt"],
-    [{ transfers: ["big.db"] }, "The first upload of big.db has not ended"],
+    [{ transfers: [...record.members.filter(Boolean), "big.db"] }, "The first upload of big.db has not ended"],
   ]) {
     await writeLine("apps/blog2", JSON.stringify({ ...record, ...change }));
     await open("apps/blog2");

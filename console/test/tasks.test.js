@@ -187,7 +187,7 @@ test("the overview counts the messages of a dead-letter queue as dead", async ()
   const moved = total(queues.filter(isTarget), "ready");
   assert.ok(moved > 0);
   await click("Overview", "link");
-  await see(new RegExp(`^${total(queues, "dead") + moved} dead messages`));
+  await see(new RegExp(`^${total(queues, "dead") + moved} dead message`));
   await see(new RegExp(`^${total(queues, "ready") - moved} ready messages`));
 });
 

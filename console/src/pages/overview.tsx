@@ -35,7 +35,7 @@ export function OverviewPage(): VNode {
         <div class="row figures">
           <div><b>{count(last?.streams)}</b> streams and databases</div>
           <div><b>{count(last?.ready)}</b> ready messages</div>
-          <div><b>{count(last?.dead)}</b> dead messages</div>
+          <div><b>{count(last?.dead)}</b> dead {last?.dead === 1 ? "message" : "messages"}</div>
           <div><b>{bytes(last?.disk_free_bytes)}</b> free on node {history.data?.node_id}</div>
         </div>
         <div class="charts">

@@ -30,13 +30,15 @@ export function captureOf(database: Database): Capture {
   return reason ? { state: "failing", reason } : { state: writer.live ? "running" : "stopped", host: writer.host };
 }
 
-function* recordFaults({ record, recordError, lost }: Directory): Generator<string> {
+function* recordFaults({ record, recordError, lost, members }: Directory): Generator<string> {
   if (recordError) yield `Its record cannot be read: ${recordError}`;
   for (const name of lost) yield name === FILES ? "All of its other files are lost." : `The database ${name} is lost.`;
   if (record.rollback && !record.rollback.finished) yield "A rollback has not finished, so only a part of it may have gone back.";
   if (record.moving_from) yield `The move from ${record.moving_from} has not finished.`;
   if (record.damage) yield "Stored data is corrupt, and waits for the writer to repair it.";
-  if (record.transfers?.length) yield `The first upload of ${listed(record.transfers.map((name) => name || "its files"))} has not ended.`;
+  // A writer that is killed soon after an upload leaves its name in the record.
+  const unsent = record.transfers?.filter((name) => !members.some((member) => member.name === name && member.last));
+  if (unsent?.length) yield `The first upload of ${listed(unsent.map((name) => name || "its files"))} has not ended.`;
 }
 
 function* fileFaults(files: Files): Generator<string> {

@@ -44,7 +44,12 @@ pub fn advise(mut error: clap::Error) -> clap::Error {
             "for a server's backup, give --data, --database, --stream or --queue in place of PATH"
         }
         (ErrorKind::UnknownArgument, word) if command == "protect" && !word.starts_with('-') => {
-            "put `--` before the program: `highwater protect URL PATH -- COMMAND`"
+            let is_given = |flag: &str| std::env::args_os().any(|argument| argument == flag);
+            if is_given("--exclude") && (is_given("--") || std::path::Path::new(word).exists()) {
+                "quote each pattern, so that the shell does not expand it: `highwater protect URL PATH --exclude '*.pem' -- COMMAND`"
+            } else {
+                "put `--` before the program: `highwater protect URL PATH -- COMMAND`"
+            }
         }
         _ => return error,
     };

@@ -13,6 +13,7 @@ use crate::rotation::Rotations;
 use crate::tree::classify::{has_no_place_for_folder, has_stream, is_database};
 use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
+use crate::words::warn_of_default_window;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     Capture, Condition, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference, key_flag,
@@ -329,6 +330,10 @@ impl Host for Launcher {
             started => self.complete(launch, started?),
         };
         note!("capturing {} to {}", file.display(), database.name.url);
+        if self.setup.retention.is_none() && self.registry.files.get().is_none() && !replaces_database {
+            let others = self.registry.databases.locked().clone();
+            warn_of_default_window(file, others.iter().filter_map(|it| it.capture.retention()));
+        }
         self.registry.databases.locked().push(database.clone());
         self.registry.renames.note_arrival(&database.name.relative);
         Ok(Some(database))

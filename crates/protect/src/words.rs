@@ -2,6 +2,8 @@
 
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::Retention;
+use highwater_sqlite::settings::RETENTION_MS_DEFAULT;
+use std::path::Path;
 use std::sync::Mutex;
 
 pub use highwater_sqlite::capture::counted;
@@ -32,6 +34,18 @@ pub fn warn_if_shortened(before: Retention, after: Retention) {
         warned.push((before, after));
         let (before, after) = (before.0.map_or("forever".to_owned(), show_duration), show_duration(after_ms));
         log!("warning: the retention is shortened from {before} to {after}, so older history will be deleted");
+    }
+}
+
+/// The start has announced the shortest of the `others`, which a new database does not inherit.
+pub(crate) fn warn_of_default_window(file: &Path, others: impl Iterator<Item = Retention>) {
+    let mut others = others.peekable();
+    if others.peek().is_some() && others.all(|window| window.0.is_none_or(|ms| ms > RETENTION_MS_DEFAULT)) {
+        log!(
+            "warning: {} gets {} of history, which is less than the other databases have. Give --retention at each start",
+            file.display(),
+            show_duration(RETENTION_MS_DEFAULT)
+        );
     }
 }
 

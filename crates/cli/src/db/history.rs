@@ -84,6 +84,11 @@ pub(super) fn set_retention(file: &Path, Window(window): Window, client: Connect
     match push::record_retention(disk(), file, client, RECORD_TIMEOUT) {
         Ok(true) => {}
         Ok(false) => eprintln!("this file is a standby; the stream gets the window when the file is first written"),
+        Err(error) if error.kind() == Code::Fenced => {
+            let text = "the stream keeps its window, because another machine or command has fenced this copy. Start the \
+                        application here again, and repeat this command";
+            return Err(exit::with(Status::Failed, text));
+        }
         Err(error) => {
             let status = if error.kind() == Code::SyncedTimeout { Status::Later } else { Status::Failed };
             let text = format!("the window is saved in the file, but the stream does not have it yet: {error}");

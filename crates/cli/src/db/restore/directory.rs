@@ -160,7 +160,7 @@ fn oldest_commit_after(database: &Database, at: Option<Millis>) -> Option<NonZer
 pub(super) fn warn_of_live_target(url: &str, target: &Path, at: Option<Millis>) {
     eprintln!(
         "highwater: warning: {} belongs to `protect`, and a restore replaces nothing in it, but adds what is missing. \
-         Move a file away to restore it. To take all of it back to an earlier time, run `highwater db rollback {} --at {}{}`, and start again",
+         Move an ordinary file away to restore it. A start would set a restored database aside. To take all of it back to an earlier time, run `highwater db rollback {} --at {}{}`, and start again",
         target.display(),
         quoted(url),
         times::show(at).unwrap_or("TIME".to_owned()),

@@ -203,6 +203,7 @@ fn common_mistakes_are_named() {
         ("replicate app.db", 2, "highwater protect URL PATH"),
         ("capture app.db", 2, "highwater protect URL PATH"),
         ("protect apps/site app.db python3 app.py", 2, "put `--` before the program"),
+        ("protect apps/site data/ --exclude a.pem b.pem -- true", 2, "quote each pattern"),
         ("protect S3://bucket/app new.db -- true", 2, "s3://, gs://"),
         ("serve --port 1", 2, "--listen HOST:PORT"),
         ("db status apps/typo", 1, "not its stream"),

@@ -179,3 +179,13 @@ fn the_advice_for_a_backup_of_a_directory_keeps_its_key() {
     place.follow(place.run("backup data/ URL --offsite-key-file key").fails(2, &[]), "protect").ok();
     place.run("ls URL").fails(2, &["encrypted"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_window_that_does_not_apply_is_named() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL data/ --retention 30d", "data/a.db", CREATE).ok();
+    place.sql("URL data/", "data/b.db", CREATE).fails(0, &["b.db gets 1 day of history"]);
+    place.run("db retention URL 40d --yes").ok();
+    place.run("db retention data 90d").fails(1, &["the stream keeps its window"]);
+}

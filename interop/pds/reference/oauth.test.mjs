@@ -1,12 +1,16 @@
 // Two published OAuth clients log in through the consent page in Chromium.
 
 import assert from "node:assert/strict"
+import { execFileSync } from "node:child_process"
 import { once } from "node:events"
 import { createServer, request as forward } from "node:http"
 import { after, test } from "node:test"
 import { MemoryStore, OAuthClient } from "@atcute/oauth-node-client"
 import { NodeOAuthClient, buildAtprotoLoopbackClientMetadata, requestLocalLock } from "@atproto/oauth-client-node"
 import { chromium } from "playwright-core"
+import { operate } from "../../clients/accounts.mjs"
+import { until } from "../../clients/bed.mjs"
+import { HIGHWATER, Server } from "../../server.mjs"
 import { PASSWORD, World } from "./world.mjs"
 
 const NOTE = "com.example.note"
@@ -47,7 +51,7 @@ function store() {
   return { get: async (key) => map.get(key), set: async (key, value) => void map.set(key, value), del: async (key) => void map.delete(key) }
 }
 
-function official(scope) {
+function official(scope, options = {}) {
   return new NodeOAuthClient({
     clientMetadata: buildAtprotoLoopbackClientMetadata({ scope, redirect_uris }),
     stateStore: store(),
@@ -56,6 +60,7 @@ function official(scope) {
     allowHttp: true,
     plcDirectoryUrl: world.network.plc,
     handleResolver: world.url,
+    ...options,
   })
 }
 
@@ -172,13 +177,16 @@ test("a large set is summarized and outlasts its publisher, and the login takes 
   assert.match((await session.getTokenInfo()).scope, /getNumber99/)
 })
 
+// The server behind each origin that the proxy serves.
+const upstreams = new Map([world.url, site].map((origin) => [origin, origin]))
 // A proxy that delays each response by 200 ms. Chromium's own throttling would keep the first click from the server.
 const slowLink = createServer((request, response) => {
-  const { port, pathname, search } = new URL(request.url)
+  const { origin, pathname, search } = new URL(request.url)
+  if (!upstreams.has(origin)) return void response.destroy()
+  const { port } = new URL(upstreams.get(origin))
   const options = { host: "127.0.0.1", port, path: pathname + search, method: request.method, headers: request.headers }
   const respond = (upstream) => setTimeout(() => upstream.pipe(response.writeHead(upstream.statusCode, upstream.headers)), 200)
-  if ([world.url, site].includes(new URL(request.url).origin)) request.pipe(forward(options, respond).on("error", () => response.destroy()))
-  else response.destroy()
+  request.pipe(forward(options, respond).on("error", () => response.destroy()))
 })
 
 async function slowPage(options = {}) {
@@ -254,4 +262,48 @@ test("a double click on a password reset reports its success", async () => {
   const page = await doubleClick(`${world.url}/oauth/reset-password`, { code, password: "a new password" }, "Set password")
   assert.match(await page.innerText("main"), /The password is changed/)
   await page.close()
+})
+
+test("Allow and the sign-up can be repeated at a new leader", async (context) => {
+  const lab = await Server.startLab(1, world.server.options)
+  context.after(() => lab.finish())
+  const leader = await until("three replicas", async () => {
+    const { pds } = await (await fetch(`${lab.baseUrl}/v1/admin/cluster`)).json()
+    return pds?.healthy && pds.voters.length === 3 && pds.leader
+  })
+  const survivor = { baseUrl: lab.urls[leader % 3] }
+  const issuer = (await operate(survivor, "status")).public_url
+  upstreams.set(issuer, survivor.baseUrl)
+  const viaSurvivor = async (...input) => {
+    const request = new globalThis.Request(...input)
+    const { url, method, headers, body } = request
+    return fetch(url.replace(issuer, survivor.baseUrl), { method, headers, body: body && (await request.arrayBuffer()) })
+  }
+  const signUp = { handle: "failover", password: PASSWORD, invite_code: (await operate(survivor, "invite")).code }
+  isAppSlow = true
+  context.after(() => (isAppSlow = false))
+  const forms = []
+  for (const [options, fields, name] of [
+    [{ prompt: "create" }, signUp, "Create account and allow"],
+    [{}, { identifier: "failover.localhost", password: PASSWORD }, "Allow"],
+  ]) {
+    // One client would revoke its earlier session of the account.
+    const client = official("atproto", { fetch: viaSurvivor, handleResolver: issuer })
+    const page = await slowPage({ javaScriptEnabled: false })
+    await page.goto(String(await client.authorize(issuer, options)))
+    for (const [field, value] of Object.entries(fields)) await page.fill(`[name=${field}]`, value)
+    const click = () => page.getByRole("button", { name }).click({ noWaitAfter: true })
+    const submit = () => Promise.all([page.waitForResponse((response) => response.status() === 204), click()])
+    await submit()
+    forms.push({ client, submit })
+  }
+  execFileSync(HIGHWATER, ["lab", "kill", String(leader), "--dir", lab.data])
+  await until("a new leader", () => operate(survivor, "invite").catch(() => false))
+  for (const { client, submit } of forms) {
+    const [callback] = await submit()
+    const { session } = await client.callback(new URL(callback.url()).searchParams)
+    assert.equal((await session.fetchHandler("/xrpc/com.atproto.server.getSession")).status, 200)
+  }
+  const listed = await operate(survivor, "account", "sessions", "failover.localhost")
+  assert.equal(listed.sessions.filter(({ kind }) => kind === "oauth").length, forms.length)
 })

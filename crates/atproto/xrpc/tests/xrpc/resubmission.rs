@@ -99,6 +99,22 @@ fn repeat_needs_the_same_browser_and_credentials_and_survives_a_restart() {
 }
 
 #[test]
+fn denial_issues_and_ends_nothing() {
+    let home = AuthServer::new();
+    let alice = home.sign_up("alice");
+    let form = ConsentForm::new(&home);
+    let deny = || form.submit(&home, &json!({ "decision": "deny" }));
+    for denial in twice_at_once(deny) {
+        assert_eq!(redirect_params(&denial)["error"], "access_denied");
+    }
+    assert_eq!(form.submit(&home, &json!({ "password": "a wrong password" })).status, 403);
+    let tokens = form.redeem(&home, &form.submit(&home, &Value::Null)).ok();
+    assert_eq!([deny().status, form.submit(&home, &Value::Null).status], [400, 400]);
+    Client::local(&home, "atproto").session(&tokens).ok();
+    assert_eq!(sessions_of_kind(&home, &alice.did, "oauth").len(), 1);
+}
+
+#[test]
 fn repeated_sign_up_creates_one_account_and_returns_to_the_app() {
     let network = Network::start();
     let open = AuthServer::with_services(|services| services.invite_required = false);

@@ -2,7 +2,7 @@
 
 use super::arguments::KeyArguments;
 use crate::output;
-use highwater_node::offsite::{Bucket, LineChange, Point, line_changes, other_writers};
+use highwater_node::offsite::{Bucket, Cause, Kind, LineChange, Point, line_changes, other_writers};
 use highwater_sqlite::capture::quoted;
 use serde_json::{Value, json};
 
@@ -21,8 +21,12 @@ pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArgume
     for other in other_writers(points, chosen) {
         let choice = if other.history() == chosen.history() && other.line() == chosen.line() {
             "One of the two is a disk clone, and this restore takes the one that wrote last"
+        } else if other.time > chosen.time {
+            "This restore follows the backup's owner, whose data is older. The other may be a copy, or the real server \
+             after a rollback or a move"
         } else {
-            "This restore follows the backup's owner"
+            "This restore follows the backup's owner, and may lack the other's writes. Check that the owner is not a copy \
+             or a retired machine that was started again"
         };
         eprintln!(
             "highwater: warning: another server also backs up here, last at {}. {choice}. \
@@ -40,8 +44,10 @@ pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArgume
         );
     }
     for LineChange { last, at, cause, .. } in changes.iter().take(EXPLAINED_MAX) {
+        // Each deploy of a container changes the host, so a rollback must stand out.
+        let disk = if *cause == Cause::Host && last.kind == Kind::Kept { ", possibly on an older disk" } else { "" };
         eprintln!(
-            "highwater: at {}, {}. To restore the line that ended at {}, run:\n  \
+            "highwater: at {}, {}{disk}. To restore the line that ended at {}, run:\n  \
              highwater restore {url}{key_flag} --point {} --data NEW_DIRECTORY",
             output::time(at.0),
             cause.description(),

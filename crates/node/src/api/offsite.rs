@@ -88,6 +88,9 @@ pub struct OffsiteStatus {
     pub cleanup_error: Option<String>,
     /// Whether this server is not the backup's owner, or another one writes to the same prefix.
     pub shared: bool,
+    /// Whether this is a single server whose data a restore returns only with `--point`. No peer needs it.
+    #[serde(skip)]
+    pub(crate) is_left_out: bool,
     /// Objects that the uploading node has written since its start.
     pub uploads: u64,
     /// Their bytes.

@@ -3,8 +3,9 @@
 use super::branch;
 use super::error::Error;
 use super::line;
+use super::listing::Listing;
 use super::point::{Kind, Point, Run, tips_at};
-use super::record::Record;
+use super::record::{Reason, Record};
 use super::retention::HOUR_MS;
 use super::writer::Writer;
 use highwater_base::Millis;
@@ -63,8 +64,26 @@ fn other_branches(points: &[Point], chosen: &Point) -> Vec<Point> {
     tips
 }
 
+/// Whether a restore takes the points of `own` only with `--point`.
+pub(super) fn is_left_out(listing: &Listing, own: Writer) -> bool {
+    if listing.has_points_of(own) {
+        owner(&listing.points) != Some(own)
+    } else {
+        listing.records.get(&own).is_some_and(|record| record.reason == Reason::Second)
+    }
+}
+
+/// Whether that is so, or another server backs up beside it.
+pub(super) fn is_shared(listing: &Listing, own: Writer) -> bool {
+    let has_clone = owner_record(&listing.points).is_some_and(|owner| {
+        let mut branched = listing.points.iter().filter(|point| point.is_branched && point.run.history == own.history);
+        branched.any(|point| point.record.is_some() && !point.is_left_out_by(&owner))
+    });
+    is_left_out(listing, own) || has_clone || live_heads_beside(&listing.points, own).next().is_some()
+}
+
 /// The newest points of the recorded writers that have not ended, except for `own`.
-pub(super) fn live_heads_beside(points: &[Point], own: Writer) -> impl Iterator<Item = Point> {
+fn live_heads_beside(points: &[Point], own: Writer) -> impl Iterator<Item = Point> {
     let is_other = move |head: &Point| head.writer() != own && head.record.is_some() && head.line_ended_at.is_none();
     line::heads(points).into_iter().filter(is_other)
 }

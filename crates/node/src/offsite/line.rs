@@ -49,6 +49,16 @@ pub(super) fn directory_marker(writer: Writer, directory: u64) -> String {
     format!("{}{directory:016x}", directory_prefix(writer))
 }
 
+pub(super) fn stop_prefix(writer: Writer) -> String {
+    format!("{}-stopped-", writer.line.marker(writer.history))
+}
+
+/// The name of the marker which says that a single server shut down after this point. `path` is the hash of its data
+/// directory's path. A later point makes it void.
+pub(super) fn stop_marker(head: &Point, path: u64) -> String {
+    format!("{}{}-{path:016x}", stop_prefix(head.writer()), head.number)
+}
+
 /// The name of the marker by which a takeover forbids continuing an ended line. A later point makes it void.
 pub(super) fn takeover_marker(head: &Point) -> String {
     format!("{}-replaced-{}", head.run.line.marker(head.run.history), head.number)

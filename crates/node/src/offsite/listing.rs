@@ -67,12 +67,21 @@ impl Listing {
         self.records.values().map(|record| record.number).fold(0, u64::max) + 1
     }
 
+    fn expired_stops(&self, writer: Writer) -> Vec<String> {
+        let prefix = line::stop_prefix(writer);
+        let number_in = |name: &str| name.strip_prefix(&prefix)?.split_once('-')?.0.parse::<u64>().ok();
+        let numbers = BTreeSet::from_iter(self.points.iter().filter(|it| it.writer() == writer).map(|it| it.number));
+        let is_expired = |name: &&String| number_in(name).is_some_and(|number| !numbers.contains(&number));
+        self.markers.iter().filter(is_expired).cloned().collect()
+    }
+
     /// The markers of the writers before `own` in its history whose points have all expired. A container begins a line
     /// with each deploy. Records come last, so that an interrupted cleanup finds the rest again.
+    /// The stops of `own` go with their points too.
     pub fn unused_markers(&self, own: Writer) -> Vec<String> {
         let Some(own) = self.records.get(&own) else { return Vec::new() };
         let is_earlier = |record: &&Record| record.writer.history == own.writer.history && record.number < own.number;
-        let mut unused = Vec::new();
+        let mut unused = self.expired_stops(own.writer);
         for Record { writer, reason, .. } in self.records.values().filter(is_earlier) {
             // A takeover stays, because it also speaks for the owners after it.
             if self.has_points_of(*writer) || *reason == Reason::Takeover {

@@ -2,12 +2,13 @@
 //! deploy. A line's markers name its data directory, and the logs tell that directory from a disk clone.
 
 use super::bucket::Bucket;
-use super::choice::owner_record;
-use super::comparison::{Writes, compare, is_ahead};
+use super::choice::{is_shared, owner_record};
+use super::comparison::{Writes, compare, is_ahead, is_only_heir};
 use super::error::Error;
 use super::hosts;
+use super::line;
 use super::listing::Listing;
-use super::point::Point;
+use super::point::{Kind, Point};
 use super::record::Reason;
 use super::source::Source;
 
@@ -53,6 +54,44 @@ pub(super) fn find_line_of_directory(
     let is_own = |head: &&Point| !head.is_second() && listing.is_written_from(head.writer(), directory);
     let Some(head) = heads.iter().filter(is_own).max_by_key(|head| head.record) else { return Ok(None) };
     Ok((compare(bucket, head, source)? == Writes::All).then_some(*head))
+}
+
+/// The line that a single server on a new host continues although it lacks some of the owner's writes. `path` is the hash
+/// of its data directory's path.
+///
+/// A container that is rolled back starts where its predecessor has stopped, whereas a staging copy runs beside the
+/// original. If it was a copy after all, the original returns with the writes that were rolled back.
+pub(super) fn find_stopped_line(
+    bucket: &Bucket,
+    listing: &Listing,
+    heads: &[Point],
+    path: u64,
+    source: &mut dyn Source,
+) -> Result<Option<Point>, Error> {
+    let Some(owner) = owner_record(&listing.points) else { return Ok(None) };
+    let Some(owners_head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(None) };
+    let has_stopped = |head: &Point| listing.has_marker(&line::stop_marker(head, path));
+    if !heads.iter().any(has_stopped) || find_left_out_directory(listing, heads, source).is_some() {
+        return Ok(None);
+    }
+    let mut comes_from = |head: &Point| match is_only_heir(bucket, head, owners_head, source) {
+        Err(error) if error.is_damage() => Ok(false),
+        is_heir => is_heir,
+    };
+    for head in heads.iter().filter(|head| head.is_left_out_by(&owner)) {
+        if comes_from(head)? {
+            return Ok(None);
+        }
+    }
+    if has_stopped(owners_head) && !is_shared(listing, owner.writer) {
+        return Ok(Some(*owners_head));
+    }
+    for head in heads.iter().rev().filter(|head| head.kind == Kind::Kept && has_stopped(head)) {
+        if comes_from(head)? {
+            return Ok(Some(*head));
+        }
+    }
+    Ok(None)
 }
 
 /// The head of the first owner's line, if the server wrote to that before another host did. `host` is the hash of its own.

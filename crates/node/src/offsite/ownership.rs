@@ -5,17 +5,19 @@
 //! it and its successor are clusters.
 //!
 //! A single server's line also belongs to one data directory. Another directory on its host may be a rollback or a copy,
-//! so it succeeds that line with one of its own.
+//! so it succeeds that line with one of its own. Once the owner has recorded its stop, the same path is enough for that.
 
 use super::branch;
 use super::bucket::{Bucket, POINTS};
-use super::choice::{live_heads_beside, owner, owner_record};
+use super::choice::{owner, owner_record};
 use super::comparison::{Writes, compare, is_ahead, is_only_heir};
 use super::error::Error;
 use super::hosts;
 use super::line;
 use super::listing::Listing;
-use super::origin::{find_left_out_directory, find_left_out_line, find_line_before_upgrade, find_line_of_directory};
+use super::origin::{
+    find_left_out_directory, find_left_out_line, find_line_before_upgrade, find_line_of_directory, find_stopped_line,
+};
 use super::point::{Kind, Point, Run};
 use super::record::{Reason, Record};
 use super::source::{Source, salt};
@@ -131,6 +133,13 @@ pub(super) fn settle(
     }
     if !continued.is_empty() {
         return record_move(bucket, listing, &heads, home, continued, source);
+    }
+    if is_on_new_host
+        && let Some(path) = single_path(source)
+        && let Some(head) = unless_overdue(find_stopped_line(bucket, listing, &heads, path, source))?
+    {
+        keep(bucket, &head, source)?;
+        return record_move(bucket, listing, &heads, None, vec![head], source);
     }
     if is_new_directory && let Some(home) = home {
         // A rollback in place may lack writes. If this is a copy instead, the original revives its line.
@@ -342,20 +351,6 @@ pub(super) fn corrections(listing: &Listing, run: &Run, newest: Option<Point>, i
     markers
 }
 
-/// Whether a restore would not take the points of `own`, or another server backs up beside it.
-pub(super) fn is_shared(listing: &Listing, own: Writer) -> bool {
-    let is_left_out = if listing.has_points_of(own) {
-        owner(&listing.points) != Some(own)
-    } else {
-        listing.records.get(&own).is_some_and(|record| record.reason == Reason::Second)
-    };
-    let has_clone = owner_record(&listing.points).is_some_and(|owner| {
-        let mut branched = listing.points.iter().filter(|point| point.is_branched && point.run.history == own.history);
-        branched.any(|point| point.record.is_some() && !point.is_left_out_by(&owner))
-    });
-    is_left_out || has_clone || live_heads_beside(&listing.points, own).next().is_some()
-}
-
 /// The newest point of every other live line, in all histories.
 fn rivals(listing: &Listing, own: Writer) -> Vec<Point> {
     let mut heads = line::heads(&listing.points);
@@ -429,6 +424,12 @@ fn address_name(address: &str) -> String {
 /// The hash of the server's host, unless it is a member of a cluster.
 fn single_host(source: &dyn Source) -> Option<u64> {
     source.host().filter(|_| source.peer_addresses().is_empty()).map(|host| hash(&host))
+}
+
+/// The same for the path of its data directory alone.
+pub(super) fn single_path(source: &dyn Source) -> Option<u64> {
+    let host = source.host().filter(|_| source.peer_addresses().is_empty())?;
+    host.split_once(':').map(|(_, path)| hash(path))
 }
 
 /// Whether a single server began this point's line, and no cluster has continued it.

@@ -17,7 +17,7 @@ pub(super) enum Reason {
     /// The writer is the first server after a restore.
     Restore,
     /// The writer runs somewhere else than its predecessor, and has all of that one's writes or was the owner before it.
-    /// Or it is another data directory on that one's host.
+    /// Or it is another data directory on that one's host, or has the path at which that one stopped.
     Move,
     /// The operator ran `backup take-over`.
     Takeover,

@@ -51,6 +51,7 @@ pub(super) struct Rounds {
     /// When a run last ended because a database was deleted.
     deletion_at: Option<u64>,
     pub is_shared: bool,
+    pub is_left_out: bool,
     /// The addresses with which the line was last recorded.
     recorded: Option<BTreeSet<String>>,
 }
@@ -129,6 +130,7 @@ impl Rounds {
             fault_since: None,
             deletion_at: None,
             is_shared: false,
+            is_left_out: false,
             recorded: None,
         };
         if let Some(point) = point {
@@ -169,7 +171,7 @@ impl Rounds {
         self.ranges().map(|range| range.pack).chain(self.usage.values().flat_map(Usage::keys).copied()).collect()
     }
 
-    fn has_written(&self) -> bool {
+    pub fn has_written(&self) -> bool {
         self.point.is_some_and(|point| point.run == self.run)
     }
 

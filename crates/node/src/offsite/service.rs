@@ -15,13 +15,15 @@ use highwater_cluster::version::V10;
 use highwater_cluster::{PartitionId, Rejection};
 use std::io;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// How long a call to a directory may make no progress.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a shutdown waits for the running round and the last one. The systemd unit allows 45 s.
 const LAST_ROUND_TIMEOUT: Duration = Duration::from_secs(40);
+/// How much of that it spends on recording the stop, which is two small requests.
+const STOP_MARKER_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long it waits for leaders. Without a majority there will be none.
 const LAST_ELECTION_MS: u64 = 3_000;
 /// How long a member that stops goes on serving the last rounds of others that stop with it.
@@ -32,7 +34,7 @@ const ELECTION_MS_MAX: u64 = 15_000;
 /// The off-site backup of a running node.
 pub struct Service {
     stop: StopOnDrop,
-    /// Receives whether the last round left nothing behind.
+    /// Receives whether the last round left nothing behind, and disconnects when the thread ends.
     stopped: Receiver<bool>,
 }
 
@@ -75,8 +77,12 @@ impl Service {
                 }
             }
             let is_done = finish(&mut uploader, &mut live, &requests);
+            let record_stop = uploader.stop_recorder(&live);
             drop(live);
             done.send(is_done).unwrap_or_default();
+            if let Some(record_stop) = record_stop {
+                record_stop();
+            }
         })?;
         Ok(Self { stop, stopped })
     }
@@ -84,12 +90,15 @@ impl Service {
     /// Runs a last round, and blocks for forty seconds at most.
     pub fn stop(self) {
         drop(self.stop);
+        let began = Instant::now();
         if self.stopped.recv_timeout(LAST_ROUND_TIMEOUT) != Ok(true) {
             tracing::warn!(
                 event = "offsite_unfinished",
                 "the last writes may not be in the off-site backup; the other nodes or the next start upload them"
             );
         }
+        let remaining = LAST_ROUND_TIMEOUT.saturating_sub(began.elapsed());
+        self.stopped.recv_timeout(remaining.min(STOP_MARKER_TIMEOUT)).unwrap_or_default();
     }
 }
 

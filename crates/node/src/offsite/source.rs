@@ -43,7 +43,8 @@ pub trait Source {
         BTreeSet::new()
     }
 
-    /// The host name and the data directory of this node. A cluster finds by them the line that it wrote as a single server.
+    /// The host name and the data directory of this node, joined by a colon.
+    /// A cluster finds by them the line that it wrote as a single server.
     fn host(&self) -> Option<String> {
         None
     }

@@ -485,3 +485,12 @@ fn runs_of_an_older_copy_leave_the_line_of_a_takeover() {
         assert!(!stray_runs::separate(&bucket, &listing).unwrap(), "{what}");
     }
 }
+
+#[test]
+fn stop_marker_expires_with_its_point() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-6.txt").lines());
+    let listing = Listing::parse(names.iter().map(|name| ((*name).to_owned(), 0)));
+    let head = choose(&listing.points, None).unwrap();
+    assert_eq!(line::stop_marker(&head, 0xb1), names[3]);
+    assert_eq!(listing.unused_markers(head.writer()), [names[1]]);
+}

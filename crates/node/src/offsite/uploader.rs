@@ -1,9 +1,10 @@
 //! Decides when rounds and cleanup run, and keeps the status.
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, POINTS};
 use super::cleanup::Cleanup;
 use super::error::Error;
-use super::ownership::Occasion;
+use super::line;
+use super::ownership::{self, Occasion};
 use super::packer::Sizes;
 use super::retention::{DAY_MS, HOUR_MS};
 use super::round::{FAULT_GRACE_MS, Rounds};
@@ -99,6 +100,7 @@ impl Uploader {
             lag_ms: if self.is_pending { (now - self.covered_at + self.inherited_lag_ms).max(1) } else { 0 },
             last_point_ms: rounds.and_then(|rounds| rounds.point).map(|point| point.time.0),
             shared: rounds.is_some_and(|rounds| rounds.is_shared),
+            is_left_out: rounds.is_some_and(|rounds| rounds.is_left_out),
             uploads: counters.uploads.load(Ordering::Relaxed),
             uploaded_bytes: counters.uploaded_bytes.load(Ordering::Relaxed),
             requests: counters.requests.load(Ordering::Relaxed),
@@ -121,6 +123,22 @@ impl Uploader {
             Err(Error::Partition { .. } | Error::Deposed) => None,
             Err(_) => Some(false),
         }
+    }
+
+    /// The call that records a single server's shutdown after its last round. It does not hold the node, which must not
+    /// stay open for a bucket that hangs.
+    #[doc(hidden)]
+    pub fn stop_recorder(&self, source: &dyn Source) -> Option<impl FnOnce() + use<>> {
+        let rounds = &self.session.as_ref()?.rounds;
+        let last = rounds.point.filter(|_| rounds.has_written())?;
+        let marker = line::stop_marker(&last, ownership::single_path(source)?);
+        let bucket = self.bucket.clone();
+        Some(move || {
+            // No write is lost, and the next start treats this like a crash.
+            if let Err(error) = bucket.put_markers(POINTS, [marker]) {
+                tracing::debug!(event = "offsite_round_failed", %error, "cannot record the shutdown");
+            }
+        })
     }
 
     /// Records this server as the owner, whose data a restore returns, and runs a round. The last point of every other is kept.

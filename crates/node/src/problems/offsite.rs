@@ -22,7 +22,15 @@ pub(super) fn add_problems(status: &OffsiteStatus, list: &mut List) {
         let at_least = if status.last_point_ms.is_none() { "at least " } else { "" };
         list.add(&kind::OFFSITE_BEHIND, SCOPE, format!("the off-site backup is {at_least}{lag} behind: {cause}"));
     }
-    if status.shared {
+    if status.is_left_out {
+        let message = format!(
+            "this server backs up to {}, but a restore returns its data only with `--point`, because another server or disk \
+             has written there. If this is the real server, such as after a rollback, stop any other and run \
+             `highwater backup take-over` here. If it is a copy, give it another prefix, and run that on the real one",
+            status.url
+        );
+        list.add(&kind::OFFSITE_SHARED, SCOPE, message);
+    } else if status.shared {
         let message = format!(
             "another server also backs up to {}, and a restore may not return this one's data; stop one of them, or give it \
              another prefix. Then run `highwater backup take-over` on the one that stays",

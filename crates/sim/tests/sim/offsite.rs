@@ -42,6 +42,7 @@ fn default_restore_never_returns_a_copy_of_a_cluster_that_wrote_later() {
             "a disk clone ran in the original's place",
             "a disk clone outlived its original",
             "a restore asked for the line",
+            "a container was rolled back",
             "a single server was copied",
             "a file copy ran with the original's host",
             "a snapshot from before a deploy ran",

@@ -6,7 +6,7 @@ use crate::offsite::error::Error;
 use crate::offsite::manifest::{PackId, Range};
 use crate::offsite::point::Point;
 use crate::offsite::source::Source;
-use crate::offsite::{branch, line, ownership, stray_runs};
+use crate::offsite::{branch, choice, line, ownership, stray_runs};
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -48,7 +48,8 @@ impl Rounds {
                 .any(|point| Point { record: own.record, is_branched: own.is_branched, ..*point } == own)
         };
         self.is_manifest_lost |= self.point.is_some_and(|own| !is_listed(own));
-        self.is_shared = ownership::is_shared(&listing, self.run.writer());
+        self.is_shared = choice::is_shared(&listing, self.run.writer());
+        self.is_left_out = !is_cluster && choice::is_left_out(&listing, self.run.writer());
         self.rivals_checked_at = source.monotonic();
         Ok(())
     }

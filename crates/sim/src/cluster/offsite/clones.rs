@@ -16,7 +16,10 @@ use std::sync::Arc;
 /// The first invariant that broke.
 pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
-        let case = seed / 2 % 11;
+        let case = seed / 2 % 12;
+        if case == 11 {
+            return older_disk_in_a_container(cluster, seed.is_multiple_of(2));
+        }
         if case == 10 {
             return if seed.is_multiple_of(2) {
                 original_returns_after_disk_clone(cluster)
@@ -170,6 +173,41 @@ fn original_returns_after_disk_clone(cluster: &mut Cluster) -> Checked {
     notice(&mut original, &mut copy)?;
     original.cluster.trace.count("an original returned on a new host after its disk clone");
     take_back(&mut original, &mut copy)
+}
+
+/// An older disk starts at the same path with a new host name. It is a rollback only if the original has stopped.
+fn older_disk_in_a_container(cluster: &mut Cluster, has_stopped: bool) -> Checked {
+    cluster.size = 1;
+    let mut original = production(cluster)?;
+    let mut cloned = clone_volumes(original.cluster);
+    original.host = Some("first:/data");
+    restart(&mut original)?;
+    original.pass_days(1)?;
+    original.stop()?;
+    if !has_stopped {
+        restart(&mut original)?;
+        original.catch_up()?;
+    }
+    let mut copy = in_place_of(&original, &mut cloned);
+    copy.host = Some("second:/data");
+    copy.pass_days(1)?;
+    if has_stopped {
+        copy.check_default_point()?;
+        check_shared(&mut copy, false)?;
+        check_last_is_kept(&original)?;
+        original.cluster.trace.count("a container was rolled back");
+        // It was a copy after all.
+        original.host = Some("third:/data");
+        restart_after(&mut original, &copy)?;
+    }
+    check_restore_follows(&original, &copy)?;
+    notice(&mut original, &mut copy)?;
+    original.take_over()?;
+    original.pass_days(1)?;
+    original.stop()?;
+    copy.host = Some("fourth:/data");
+    restart_after(&mut copy, &original)?;
+    check_restore_follows(&original, &copy)
 }
 
 /// A disk clone has the host name and path, or the addresses, of an idle original.

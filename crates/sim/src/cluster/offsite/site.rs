@@ -13,7 +13,7 @@ use highwater_disk::{Disk, SimDisk};
 use highwater_node::backup::verify_from;
 use highwater_node::data_dir::cluster_file::ClusterFile;
 use highwater_node::offsite::{
-    Backup, Bucket, Error, Key, Kind, OffsiteStatus, Options, Point, Sizes, Source as _, Uploader, choose,
+    Backup, Bucket, Error, Key, Kind, OffsiteStatus, Options, Point, Sizes, Source, Uploader, choose,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -126,7 +126,7 @@ impl<'a> Site<'a> {
     pub fn step(&mut self) -> Checked<Option<OffsiteStatus>> {
         let mut status = None;
         for (node, process) in Vec::from_iter(self.cluster.up.iter().map(|(node, process)| (*node, process.id))) {
-            status = self.step_node(node, process, false)?.or(status);
+            status = self.step_node(node, process, |uploader, source| uploader.step(source).is_some())?.or(status);
         }
         Ok(status)
     }
@@ -134,12 +134,30 @@ impl<'a> Site<'a> {
     /// Runs `backup take-over`.
     pub fn take_over(&mut self) -> Checked {
         for (node, process) in Vec::from_iter(self.cluster.up.iter().map(|(node, process)| (*node, process.id))) {
-            self.step_node(node, process, true)?;
+            self.step_node(node, process, |uploader, source| uploader.take_over(source).is_ok())?;
         }
         self.catch_up()
     }
 
-    fn step_node(&mut self, node: u64, process: u64, takes_over: bool) -> Checked<Option<OffsiteStatus>> {
+    /// Ends a single server's backup as a clean shutdown does.
+    pub fn stop(&mut self) -> Checked {
+        for (node, process) in Vec::from_iter(self.cluster.up.iter().map(|(node, process)| (*node, process.id))) {
+            self.step_node(node, process, |uploader, source| {
+                let record_stop = uploader.stop_recorder(source).expect("a single server with a point");
+                record_stop();
+                true
+            })?;
+        }
+        Ok(())
+    }
+
+    /// `action` returns whether the node uploads.
+    fn step_node(
+        &mut self,
+        node: u64,
+        process: u64,
+        action: fn(&mut Uploader, &mut dyn Source) -> bool,
+    ) -> Checked<Option<OffsiteStatus>> {
         let acknowledged = self.shop.acknowledged.clone();
         let extras = self.shop.extras.as_ref().map(|extras| (extras.acknowledged_forks.clone(), extras.firehose_seq()));
         let began = self.now();
@@ -173,8 +191,7 @@ impl<'a> Site<'a> {
             directory: self.directory,
             checked: Ok(()),
         };
-        let uploads =
-            if takes_over { uploader.take_over(&mut source).is_ok() } else { uploader.step(&mut source).is_some() };
+        let uploads = action(&mut uploader, &mut source);
         let wall = source.wall();
         source.checked?;
         let status = uploader.status(self.now());

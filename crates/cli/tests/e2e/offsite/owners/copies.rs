@@ -117,6 +117,40 @@ fn rollback_in_place_from_a_file_copy_needs_no_command() {
     }
 }
 
+/// Gives every record another host, so that the next start has a new host name at the same path.
+fn change_host_name(bucket: &Bucket) {
+    let points = bucket.folder.join("points");
+    for entry in Vec::from_iter(fs::read_dir(&points).expect("listed")) {
+        let name = entry.expect("listed").file_name().into_string().expect("text");
+        if let Some((record, _)) = name.rsplit_once('-').filter(|_| name.starts_with("owner-")) {
+            fs::rename(points.join(&name), points.join(format!("{record}-00000000000000a1"))).expect("renamed");
+        }
+    }
+}
+
+/// Regression: the server became a second writer, and a restore returned the data from before the rollback.
+#[test]
+fn rollback_in_place_under_a_new_host_name_needs_no_command() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, other] = with_older_copy(&bucket);
+    change_host_name(&bucket);
+    swap_volume(&mut server, &other.data);
+    append_and_wait(&base(&server), "new");
+    let (output, notes) = restore(&bucket);
+    assert_eq!(notes, "old new");
+    output.fails(0, &["on an older disk", "--point"]);
+    wait_until_shared(&server, false);
+
+    // A stop gives no claim to a disk that a takeover has replaced.
+    highwater(["backup", "take-over", "--url", &base(&server)]).ok();
+    server.terminate();
+    change_host_name(&bucket);
+    swap_volume(&mut server, &other.data);
+    append_and_wait(&base(&server), " stale");
+    assert_restores_beside(&bucket, "old new", "old real stale");
+}
+
 /// Regression: the first advice was `mark-restored`, which made the copy the owner.
 #[test]
 fn unmarked_file_copy_is_told_to_leave_the_prefix_first() {
@@ -171,6 +205,8 @@ fn older_copy_of_a_single_server_backs_up_beside_the_owner() {
     staging.restart();
     append_and_wait(&base(&staging), "test");
     wait_until_shared(&staging, true);
+    assert!(status(&base(&staging))["details"].to_string().contains("returns its data only with `--point`"));
+    restore(&bucket).0.fails(0, &["whose data is older"]);
     assert_eq!(restore(&bucket).1, "old real");
     let restored = bucket.run(&["restore", "--data", text(&folder.path().join("whole"))], &[]).json();
     assert_eq!(restored["other_writers"].as_array().map(Vec::len), Some(1), "{restored}");
@@ -202,6 +238,7 @@ fn return_to_an_earlier_host_is_a_move() {
     second.restart();
     append_and_wait(&base(&second), " stale");
     assert_restores_beside(&bucket, "old test stale", "old test real");
+    restore(&bucket).0.fails(0, &["a retired machine"]);
     wait_until_shared(&second, true);
     second.terminate();
     first.restart();

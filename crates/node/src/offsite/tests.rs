@@ -336,7 +336,7 @@ fn restore_follows_the_records_of_the_golden_file() {
         assert_eq!(others, other_count, "{what}");
         let is_disputed = expected.is_none() || other_count > 0;
         let owner = chosen.unwrap_or(listing.points[0]).writer();
-        assert_eq!(ownership::is_shared(&listing, owner), is_disputed, "{what}");
+        assert_eq!(choice::is_shared(&listing, owner), is_disputed, "{what}");
     }
 }
 
@@ -393,7 +393,7 @@ fn restore_names_the_other_branch_until_a_takeover() {
         assert_eq!(chosen.id(), expected, "{what}");
         let others = Vec::from_iter(other_writers(&listing.points, &chosen).iter().map(Point::id));
         assert_eq!(others, other.as_slice(), "{what}");
-        assert_eq!(ownership::is_shared(&listing, chosen.writer()), other.is_some(), "{what}");
+        assert_eq!(choice::is_shared(&listing, chosen.writer()), other.is_some(), "{what}");
     }
     let unmarked = listing_of(&[&names[..3], &names[4..7]].concat()).points;
     assert_eq!(other_writers(&unmarked, &choose(&unmarked, None).unwrap()).len(), 1);

@@ -280,7 +280,9 @@ impl Captures {
         if !is_lost || !host.remove_if_deleted(database)? {
             return Ok(None);
         }
-        host.start(&database.name.file)
+        let restarted = host.start(&database.name.file);
+        self.registry.rotations.settle(|| self.list());
+        restarted
     }
 
     /// Whether [`Self::await_replication`] would return `true` at once. This never waits, and is `false` if in doubt.

@@ -317,6 +317,7 @@ impl Host for Launcher {
         let name = directory.name(file)?;
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
+        self.registry.rotations.note_join(&name.relative, replaces_database);
         let turn = Turn { registry: Arc::downgrade(&self.registry), name: name.relative.clone() };
         let (launch, options, mut setup) = self.prepare(name, is_listed);
         setup.replacement_guard = Some(Arc::new(turn));

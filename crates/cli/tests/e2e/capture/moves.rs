@@ -223,3 +223,32 @@ fn rotation_by_a_link_keeps_its_order_across_a_kill() {
     place.run("db restore URL copies/").ok();
     assert_eq!(["archive.db", "old/a.db"].map(|name| stock(&place.path("copies").join(name), ROWS)), ["1\n", "7\n"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replacement_waits_for_a_copy_of_the_old_database_even_if_that_is_renamed() {
+    const FILES: &str = "--files --files-wait 100KiB";
+    for (flag, is_stalled) in [("", true), (FILES, true), ("", false), (FILES, false)] {
+        let place = Place::new(Kind::Server);
+        create(&place, FILE, 1);
+        stock_write(&place.path(FILE), "CREATE TABLE filler AS SELECT randomblob(1000000)");
+        place.run(&format!("protect URL data/ {flag} -- true")).ok();
+        let mut gated = place.gated(&format!("URL data/ {flag}"));
+        place.link.stalls_uploads.store(is_stalled, SeqCst);
+        unseen(&gated, || {
+            fs::copy(place.path(FILE), place.path("data/partial.db")).unwrap();
+            fs::remove_file(place.path(FILE)).unwrap();
+            create(&place, FILE, 7);
+        });
+        let client = respond(&gated);
+        if is_stalled {
+            gated.capture.wait_for("the gate holds responses until the stream has the first copy");
+            assert_eq!(place.restored("URL/old/a.db"), "1", "{flag}");
+        } else {
+            gated.capture.wait_for("partial.db");
+            fs::rename(place.path("data/partial.db"), place.path("data/archive.db")).unwrap();
+            assert_eq!([client, respond(&gated)].map(|client| line(&client).unwrap()), ["saved\n"; 2]);
+            assert_eq!(["URL/archive.db", "URL/old/a.db"].map(|url| place.restored(url)), ["1", "7"]);
+        }
+    }
+}

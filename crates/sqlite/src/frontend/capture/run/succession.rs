@@ -113,7 +113,7 @@ fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool
     Ok(false)
 }
 
-/// Waits until a predecessor that was renamed is replicated under its new name, for as long as that makes progress.
+/// Waits until a predecessor that was renamed or copied is replicated under its new name, for as long as that makes progress.
 pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
     let Some(guard) = context.setup.as_ref().and_then(|setup| setup.replacement_guard.as_ref()) else { return Ok(()) };
     let (mut last_bytes, mut progressed_at) = (0, Instant::now());
@@ -125,7 +125,7 @@ pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
             last_bytes = bytes;
             progressed_at = Instant::now();
         } else if progressed_at.elapsed() >= context.options.timeout {
-            let text = "is replicated once the database that had its name is replicated under its new one";
+            let text = "is replicated after the new databases, which may have the rows that it replaces";
             return Err(context.error(Code::Unreachable, text));
         }
         std::thread::sleep(TURN_POLL);

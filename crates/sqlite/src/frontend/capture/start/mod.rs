@@ -289,6 +289,12 @@ impl Start<'_> {
                 if stream::find(context, self.url, None)?.written != written {
                     return Err(error);
                 }
+                if context.root().is_some() && context.is_source_empty() {
+                    context.notice(
+                        "warning: it is not restored, because its first upload never finished. Any rows that the program \
+                         had moved into it are in the history of the database that they came from",
+                    );
+                }
                 self.context.abandoned = written;
             }
             Err(error) => return Err(error),

@@ -22,7 +22,7 @@ for number in itertools.count(1):
     time.sleep(1000 if os.path.exists('rest') else 0.001)
 ";
 
-fn run_python(place: &Place, flags: &str, program: &str) -> Gated {
+pub(super) fn run_python(place: &Place, flags: &str, program: &str) -> Gated {
     Gated::of(|gate| {
         let line = format!("protect URL data/ --files {flags} {} -- python3 -c", gate.join(" "));
         Running::ready(place.command(&line).arg(program))
@@ -165,4 +165,24 @@ fn a_deploy_gets_the_last_state_of_a_busy_store() {
     confirm(&gated);
     place.run("protect URL new/ -- true").ok();
     assert!(restored_number(&place) + 1 >= confirmed);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_parent_that_stops_with_its_child_continues_after_a_pause() {
+    let place = place_with_store();
+    let like_script = "
+import os, signal
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGCHLD])
+if os.fork():
+    signal.sigwait([signal.SIGCHLD])
+    os.kill(os.getpid(), signal.SIGSTOP)
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+    open('rest', 'w')
+    os.wait()
+    os._exit(0)
+";
+    let gated = run_python(&place, "--files-pause", &[like_script, STORE].concat());
+    wait_for("the parent to continue", || read(&place, "rest"));
+    gated.capture.stop();
 }

@@ -4,10 +4,13 @@
 //! or a response beside unchanged files waits for no other thread.
 
 use super::cut::{Inbox, Touch};
-use super::local::disk::{Disk, as_changed};
+use super::entry::{Kind, Stamp};
+use super::local::disk::{Disk, as_changed, stat_of};
 use super::local::journal::Journal;
+use super::local::mappings::holds_data;
 use super::local::mounts::Mounts;
 use super::name::Name;
+use super::open_files::{OpenFiles, RECENT_MAX};
 use super::store::writer::{Activity, Writer};
 use super::system::now_ms;
 use crate::error::{Error, Result};
@@ -24,11 +27,15 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 const WAIT_POLL: Duration = Duration::from_millis(100);
+/// A scan has found any open file that is older.
+const NEW_MS: u64 = 15_000;
 
 pub(crate) struct Barrier {
     pub disk: Disk,
     pub mounts: Mutex<Mounts>,
     watched: Mutex<(Watcher, Inbox)>,
+    /// Locked after `watched`.
+    pub(super) open_files: Mutex<OpenFiles>,
     pub journal: Mutex<Journal>,
     /// A file has changed since the disk was last synced.
     pub(super) has_unsynced_changes: AtomicBool,
@@ -61,6 +68,7 @@ impl Barrier {
             mounts: Mutex::new(Mounts::new(&disk)),
             disk,
             watched: Mutex::new((watcher, Inbox::new(now_ms()))),
+            open_files: Mutex::default(),
             journal: Mutex::default(),
             has_unsynced_changes: false.into(),
             has_cut: Condvar::new(),
@@ -80,6 +88,7 @@ impl Barrier {
         let (watcher, inbox) = &mut *self.watched.locked();
         let time_ms = now_ms();
         let mut closed = BTreeSet::new();
+        let mut touched = Vec::new();
         let open = |name: &Name| self.disk.open_after_append(name);
         match watcher.read_events(|path| _ = closed.insert(path.to_owned()), |old, new| self.warn_of_move(old, new)) {
             Ok(Some(paths)) => {
@@ -90,18 +99,57 @@ impl Barrier {
                         self.journal.locked().note_event(name.clone(), inbox.next_pass());
                     }
                     if is_file {
-                        self.has_unsynced_changes.store(true, SeqCst);
                         let touch = if closed.contains(&path) { Touch::Closed } else { Touch::Changed };
-                        inbox.add(name, touch, open);
+                        touched.push((name, touch));
                     }
                 }
             }
             Ok(None) | Err(_) => inbox.overflow(),
         }
+        let silent = self.find_silent_writes(&touched, inbox).into_iter().map(|name| (name, Touch::Changed));
+        for (name, touch) in touched.into_iter().chain(silent) {
+            self.has_unsynced_changes.store(true, SeqCst);
+            inbox.add(name, touch, open);
+        }
         // No watch covers what is there now, so nothing passes. The cut that this starts stops the program.
         inbox.events.has_new_members |= self.mounts.locked().find_change(&self.disk).is_some();
         inbox.mark_drained(time_ms);
         use_it(inbox)
+    }
+
+    /// Invariant 2: the open files that have changed although they are not among the events.
+    fn find_silent_writes(&self, events: &[(Name, Touch)], inbox: &Inbox) -> Vec<Name> {
+        let mut open_files = self.open_files.locked();
+        let (known, new): (Vec<_>, Vec<_>) = events.iter().partition(|(name, _)| open_files.contains(name));
+        let unclosed = new.into_iter().filter(|(name, touch)| *touch == Touch::Changed && holds_data(name.path()));
+        for (name, _) in known.into_iter().chain(unclosed.take(RECENT_MAX)) {
+            if let Some(stamp) = self.stamp_of(name) {
+                open_files.note_event(name.clone(), stamp);
+            }
+        }
+        open_files.compare(|name| if name.belongs_to(|it| inbox.is_database(it)) { None } else { self.stamp_of(name) })
+    }
+
+    /// The files of a new folder may have been opened before its watch, and then have no event.
+    pub fn note_listing(&self, folder: &Name, names: &[Name]) {
+        let is_new = |stamp: &Stamp| now_ms().abs_diff(stamp.changed_ms()) < NEW_MS;
+        if !self.disk.stat(folder).is_ok_and(|stat| stat.is_some_and(|stat| is_new(&stat.stamp))) {
+            return;
+        }
+        let (watched, mut open_files) = (self.watched.locked(), self.open_files.locked());
+        let is_file = |name: &&Name| !name.belongs_to(|it| watched.1.is_database(it)) && !self.disk.ignores(name);
+        for name in names.iter().filter(is_file).filter(|name| holds_data(name.path())).take(RECENT_MAX) {
+            if let Some(stamp) = self.stamp_of(name).filter(is_new)
+                && !open_files.contains(name)
+            {
+                open_files.note_event(name.clone(), stamp);
+            }
+        }
+    }
+
+    fn stamp_of(&self, name: &Name) -> Option<Stamp> {
+        let stat = stat_of(&self.disk.path(name).symlink_metadata().ok()?)?;
+        (stat.kind == Kind::File).then_some(stat.stamp)
     }
 
     /// It warns once, because a program may fill its cache that way.

@@ -19,6 +19,7 @@ mod handover;
 mod local;
 mod losses;
 mod name;
+mod open_files;
 mod opening;
 mod reconcile;
 mod running;
@@ -48,5 +49,6 @@ pub(crate) use running::{Members, Membership, Running};
 pub fn check_decoding(data: &[u8]) {
     format::check_decoding(data);
     crate::tree::glob::check(&String::from_utf8_lossy(data));
+    _ = local::descriptors::parse(data);
     assert!(local::mappings::parse(data).all(|mapping| mapping.path.is_absolute()));
 }

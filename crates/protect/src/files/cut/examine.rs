@@ -30,8 +30,6 @@ const GROWTH_BYTES_MIN: u64 = 1 << 20;
 pub(super) const TICK_MS_MAX: u64 = 2_000;
 /// Hashing a larger log every few seconds would delay responses.
 const WHOLE_LOG_BYTES_MAX: u64 = 8 << 20;
-/// A binary log holds data, so it is worth more time. This is twice the size at which RocksDB begins a new one.
-const WHOLE_BINARY_LOG_BYTES_MAX: u64 = 128 << 20;
 
 impl<H: Host> Cutter<H> {
     /// Examines these paths, and what may have changed below them.
@@ -230,7 +228,8 @@ impl<H: Host> Cutter<H> {
                     self.host.inbox(|inbox| _ = inbox.text_logs.entry(name.clone()).or_insert(log));
                     WHOLE_LOG_BYTES_MAX
                 }
-                None => WHOLE_BINARY_LOG_BYTES_MAX,
+                // A binary log holds data, and a write in its middle must be found.
+                None => u64::MAX,
             },
         };
         let mut sweep = self.sampled_logs.remove(name).unwrap_or_default();

@@ -1,5 +1,6 @@
-//! Finds the files that a process can write through a shared mapping. No event shows such a write.
+//! Finds the files that a process can write through a shared mapping, or with Linux AIO. No event shows such a write.
 
+use super::descriptors;
 use super::disk::Disk;
 use crate::files::name::Name;
 use crate::tree::classify::has_stream;
@@ -10,7 +11,10 @@ use highwater_sqlite::capture::Condition;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+/// What `io_setup` maps. Such writes land after the file's time is set, so that does not show them either.
+const AIO_RING: &str = "/[aio] (deleted)";
 
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Mapping {
@@ -20,11 +24,14 @@ pub(crate) struct Mapping {
 }
 
 pub(crate) fn scan() -> BTreeSet<Mapping> {
-    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let processes = entries.filter(|entry| entry.file_name().as_bytes().iter().all(u8::is_ascii_digit));
     let mut found = BTreeSet::new();
-    for maps in processes.filter_map(|process| std::fs::read(process.path().join("maps")).ok()) {
-        found.extend(parse(&maps));
+    for process in descriptors::processes() {
+        let mappings = Vec::from_iter(parse(&std::fs::read(process.join("maps")).unwrap_or_default()));
+        if mappings.iter().any(|mapping| mapping.path == Path::new(AIO_RING)) {
+            let files = descriptors::writable(&process).into_iter().filter(|it| !it.is_output && holds_data(&it.path));
+            found.extend(files.map(|file| Mapping { inode: file.inode, path: file.path }));
+        }
+        found.extend(mappings);
     }
     found
 }
@@ -39,10 +46,14 @@ fn writable_file(line: &[u8]) -> Option<Mapping> {
     let [_, b'w', _, b's'] = fields.nth(1)? else { return None };
     let inode = str::from_utf8(fields.nth(2)?).ok()?.parse().ok()?;
     let path = PathBuf::from(OsStr::from_bytes(&line[line.iter().position(|byte| *byte == b'/')?..]));
-    let name = path.file_name()?.to_string_lossy();
-    // Processes coordinate through these, and rebuild them after a crash.
+    holds_data(&path).then_some(Mapping { inode, path })
+}
+
+/// Processes coordinate through the other files, and rebuild them after a crash.
+pub(crate) fn holds_data(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
     let is_lock = name.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("lock") || word == "lck");
-    (!is_lock && !name.ends_with("-shm")).then_some(Mapping { inode, path })
+    !is_lock && !name.ends_with("-shm")
 }
 
 /// Scans now, so that no verdict relies on an earlier scan. Files that match `logs` may lag.
@@ -58,8 +69,8 @@ pub(crate) fn check(disk: &Disk, logs: &[String]) -> Option<Condition> {
 
 pub(crate) fn condition(name: &Name) -> Condition {
     let text = format!(
-        "{name} can be written through a memory mapping, which the gate cannot see. Turn that off in the program, accept \
-         the lag with --files-log, or use --exclude"
+        "{name} can be written through a memory mapping or Linux AIO, which the gate cannot see. Turn that off in the \
+         program (in MySQL and MariaDB, with innodb_use_native_aio=0), accept the lag with --files-log, or use --exclude"
     );
     Condition::coded(Code::FilesMapped, text)
 }

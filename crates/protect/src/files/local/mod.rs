@@ -3,6 +3,7 @@
 //! `disk` reads it, `install` restores into it, and `plan` decides what a start does with each path. `folder`,
 //! `index` and `journal` are what Highwater keeps there.
 
+pub(crate) mod descriptors;
 pub(crate) mod disk;
 pub(crate) mod folder;
 pub(crate) mod index;

@@ -168,12 +168,9 @@ impl Cutting {
                 self.hold_mark();
             }
             self.background.announce(&mut self.cutter);
-            let scan = self.shared.mappings.locked().take();
-            if let Some(found) = scan {
-                mappings::follow(&mut self.cutter, &found);
-            }
             let may_cut = barrier.is_awaited() || self.cut_at.elapsed() >= CUT_INTERVAL;
             let has_events = barrier.inbox(|inbox| !inbox.events.is_empty());
+            mappings::take_scans(&mut self.cutter);
             self.step(may_cut && (has_events || self.cutter.has_work()), false)?;
             if !(may_cut && has_events) {
                 let is_urgent = barrier.is_awaited() && self.cutter.awaits_commits();

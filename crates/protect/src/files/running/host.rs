@@ -111,7 +111,9 @@ impl Host for OsHost {
         // A long scan must not look like an outage to the gate.
         barrier.activity.progress.fetch_add(1, SeqCst);
         barrier.watch(folder)?;
-        barrier.disk.list(folder, &mut Vec::new())
+        let names = barrier.disk.list(folder, &mut Vec::new())?;
+        barrier.note_listing(folder, &names);
+        Ok(names)
     }
 
     fn read_link(&mut self, name: &Name) -> io::Result<Vec<u8>> {

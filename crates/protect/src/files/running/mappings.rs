@@ -1,9 +1,10 @@
-//! Keeps a file pending for as long as a process can write it through a shared mapping.
+//! Keeps a file pending for as long as a process can write it through a shared mapping, and finds the open files.
 
 use super::host::OsHost;
-use super::shared::Shared;
+use super::shared::{Shared, Writers};
 use crate::files::cut::{Cutter, Host as _, Lag};
-use crate::files::local::mappings::{Mapping, scan};
+use crate::files::local::descriptors;
+use crate::files::local::mappings::{Mapping, holds_data, scan};
 use crate::files::name::Name;
 use highwater_base::Lock as _;
 use std::collections::BTreeSet;
@@ -21,10 +22,29 @@ pub(super) fn run(shared: &Shared) {
     while !shared.is_closing.load(SeqCst) {
         std::thread::sleep(rest);
         let began = Instant::now();
-        let found = scan();
-        *shared.mappings.locked() = Some(found);
+        let open = descriptors::processes().flat_map(|process| descriptors::writable(&process));
+        let found = Writers { open_inodes: open.map(|file| file.inode).collect(), mappings: scan() };
+        *shared.writers.locked() = Some(found);
         // One scan that had to wait for a processor must not delay the next for long.
         rest = (began.elapsed() * REST_FACTOR).min(2 * rest).clamp(REST_MIN, REST_MAX);
+    }
+}
+
+/// Precedes a cut, so that no state with a write through a new mapping counts as whole.
+pub(super) fn take_scans(cutter: &mut Cutter<OsHost>) {
+    let shared = cutter.host.shared.clone();
+    let writers = shared.writers.locked().take();
+    if let Some(Writers { mappings, open_inodes }) = writers {
+        follow(cutter, &mappings);
+        let names = open_inodes.into_iter().flat_map(|inode| cutter.known.names_of(inode));
+        let awaited = names.filter(|name| holds_data(name.path()) && !cutter.pending.mapped.contains(name));
+        let found = awaited.map(|name| (name.clone(), cutter.known.paths()[name].stamp)).collect();
+        // The stamps are compared once more before a file is dropped.
+        shared.barrier.inbox(|_| shared.barrier.open_files.locked().note_scan(found));
+    }
+    let wants_scan = std::mem::take(&mut shared.barrier.open_files.locked().wants_scan);
+    if wants_scan {
+        follow(cutter, &scan());
     }
 }
 

@@ -54,7 +54,7 @@ impl Running {
             identity: OsFiles::default().identity(&opening.barrier.disk.root),
             summary: Mutex::default(),
             pauses: opening.config.may_pause.then(Default::default),
-            mappings: Mutex::default(),
+            writers: Mutex::default(),
             has_successor: false.into(),
             last_mark: OnceLock::new(),
             is_closing: false.into(),

@@ -71,8 +71,8 @@ pub(super) struct Shared {
     pub summary: Mutex<Option<Summary>>,
     /// `None` without `--files-pause`.
     pub pauses: Option<Pauses>,
-    /// A scan for writable mappings that the cuts have not seen yet.
-    pub mappings: Mutex<Option<BTreeSet<Mapping>>>,
+    /// A scan that the cuts have not seen yet.
+    pub writers: Mutex<Option<Writers>>,
     /// A new machine has asked this run to stop.
     pub has_successor: AtomicBool,
     pub last_mark: OnceLock<LastMark>,
@@ -165,4 +165,10 @@ impl Shared {
             None => Some(Condition::coded(Code::FilesPending, "the files that the start has found are not stored yet")),
         }
     }
+}
+
+/// What the machine's processes can write.
+pub(super) struct Writers {
+    pub mappings: BTreeSet<Mapping>,
+    pub open_inodes: BTreeSet<u64>,
 }

@@ -12,6 +12,7 @@ mod mistakes;
 mod patterns;
 mod pending;
 mod running;
+mod silent;
 mod starts;
 mod verbs;
 

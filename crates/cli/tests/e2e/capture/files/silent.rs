@@ -1,0 +1,79 @@
+//! Writes that cause no event.
+
+use super::busy::run_python;
+use super::{read, write};
+use crate::capture::directories::confirm;
+use crate::capture::place::{Kind, Place};
+use crate::fixture::wait_for;
+use std::fs;
+use std::io::Write as _;
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_write_under_a_deleted_name_is_stored_before_its_response() {
+    let place = Place::new(Kind::Folder);
+    let gated = place.gated("URL data/ --files");
+    confirm(&gated);
+    // The folder arrives with its file, which therefore has no event at all.
+    fs::create_dir(place.path("store")).unwrap();
+    let mut file = fs::File::create(place.path("store/new")).unwrap();
+    fs::hard_link(place.path("store/new"), place.path("store/journal")).unwrap();
+    fs::remove_file(place.path("store/new")).unwrap();
+    fs::rename(place.path("store"), place.path("data/store")).unwrap();
+    for count in 1..=3 {
+        file.write_all(b"x").unwrap();
+        confirm(&gated);
+        place.run(&format!("db restore URL copy{count}/")).ok();
+        assert_eq!(read(&place, &format!("copy{count}/store/journal")).unwrap().len(), count);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_first_write_through_a_mapping_of_an_open_file_is_stored_before_its_response() {
+    let place = Place::new(Kind::Folder);
+    let program = "
+import mmap, os, time
+store = os.open('data/store', os.O_RDWR | os.O_CREAT)
+for step in 'create', 'map':
+    while not os.path.exists(step):
+        time.sleep(0.02)
+    time.sleep(0.02)
+    if step == 'create':
+        os.write(store, b'old')
+    else:
+        with mmap.mmap(store, 0) as mapped:
+            mapped[:] = b'new'
+    open(step + '.done', 'w')
+time.sleep(1000)
+";
+    let gated = run_python(&place, "", program);
+    for step in ["create", "map"] {
+        confirm(&gated);
+        write(&place, step, "");
+        wait_for(step, || read(&place, &format!("{step}.done")));
+    }
+    confirm(&gated);
+    // A scan may have met the mapping.
+    assert!(matches!(place.run("db restore URL copy/").status, 0 | 6));
+    assert_eq!(read(&place, "copy/store").unwrap(), "new");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_file_that_can_be_written_with_aio_is_reported_but_a_log_is_not() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/access", "GET /");
+    write(&place, "data/table", "old");
+    let program = "
+import ctypes, os, time
+IO_SETUP = {'x86_64': 206, 'aarch64': 0}[os.uname().machine]
+assert ctypes.CDLL(None).syscall(IO_SETUP, 1, ctypes.byref(ctypes.c_ulong())) == 0
+log, table = open('data/access', 'a'), open('data/table', 'r+')
+time.sleep(1000)
+";
+    let mut gated = run_python(&place, "", program);
+    gated.capture.wait_for("files_mapped: table");
+    confirm(&gated);
+    place.run("db status --check data").fails(5, &["files_mapped: table", "innodb_use_native_aio=0"]);
+}

@@ -133,6 +133,7 @@ pub fn remove_members(url: &str, options: &Options) -> Result<()> {
             record_at(above, options)?.update(|record| {
                 record.members.retain(stays);
                 record.lost.retain(stays);
+                record.lost_history.retain(stays);
             })?;
         }
     }

@@ -113,6 +113,7 @@ impl Selection {
             eprintln!("highwater: warning: {other} has files, which only a restore of its own URL brings back");
         }
         selection.choose_databases(url, &mut below, nodes)?;
+        selection.find_lost_histories(url, &mut below, nodes)?;
         if at.is_some() && selection.files.is_none() && !selection.lost.contains(FILES) {
             let has_database = below.databases.iter().any(|(_, database)| existed(database, at));
             if !has_database && selection.lost.is_empty() && only.is_everything() {
@@ -123,6 +124,19 @@ impl Selection {
             }
         }
         Ok(Self { databases: below.databases, ..selection })
+    }
+
+    /// A member that was uploaded again only seems to have been created after the time.
+    fn find_lost_histories(&mut self, url: &str, below: &mut Below, nodes: Option<&Nodes>) -> Result<()> {
+        if self.at.is_none() || below.databases.iter().all(|(_, database)| existed(database, self.at)) {
+            return Ok(());
+        }
+        let names = record::read(url, &files::options(nodes)).map_err(failure)?.lost_history;
+        for (name, _) in below.databases.extract_if(.., |(name, it)| names.contains(name) && !existed(it, self.at)) {
+            eprintln!("highwater: warning: {name} has lost its history of that time, and is left out");
+            self.lost.insert(name);
+        }
+        Ok(())
     }
 
     fn read_files(&mut self, url: &str, nodes: Option<&Nodes>) -> Result<()> {

@@ -275,6 +275,8 @@ impl Ownership {
         record.host = Some(host_name());
         record.directory = self.directory.get().cloned();
         record.transfers.clone_from(&state.transfers);
+        // Before the claim, because a rollback would take such a member for a later one, and delete it.
+        record.lost_history.extend(&state.transfers & &(&before.members | &before.lost));
         record.moving_from = None;
         if let Some(rollback) = &mut record.rollback {
             rollback.restarted = rollback.finished;

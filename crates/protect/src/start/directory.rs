@@ -75,21 +75,6 @@ fn drop_deleted(start: &Start<'_>, is_deleted: impl Fn(&Path) -> bool, absent: &
     Ok(())
 }
 
-/// To a rollback, a member that is uploaded again looks as if it had been created later.
-fn warn_of_new_histories(databases: &[Arc<Database>], record: &WriterRecord) {
-    for database in
-        databases.iter().filter(|it| it.name.is_in_directory() && it.capture.started() == Started::Uploading)
-    {
-        let name = &database.name.relative;
-        if record.members.contains(name) {
-            log!(
-                "warning: the history of {name} begins now, so a rollback to before this start would delete it, even one \
-                 that undoes --adopt. Restore that time into a new directory instead, and copy what you need"
-            );
-        }
-    }
-}
-
 /// The start of a directory.
 pub(super) struct DirectoryStart<'a> {
     pub start: &'a Start<'a>,
@@ -206,7 +191,6 @@ impl DirectoryStart<'_> {
             let mut databases = start.databases();
             databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
             opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect(), &absent)?;
-            warn_of_new_histories(&databases, &record);
         } else if is_listed {
             Remembered::forget(&directory.root, &start.config.options)?;
         }

@@ -3,6 +3,7 @@
 use super::files::Files;
 use super::{explain_jobs, explain_window, progress};
 use crate::db::described::Described;
+use crate::db::failure::failure;
 use crate::db::files::options;
 use crate::db::local::disk;
 use crate::db::renamed::old_names;
@@ -14,13 +15,13 @@ use anyhow::{Context as _, Result};
 use highwater_base::{Clock as _, Millis};
 use highwater_client::{Nodes, Options};
 use highwater_disk::SystemClock;
-use highwater_protect::counted;
+use highwater_protect::{counted, record};
 use highwater_sqlite::batch::Until;
 use highwater_sqlite::capture::{DirectoryStream, key_flag, quoted};
 use highwater_sqlite::restore::{self, RestoreMode};
 use highwater_sqlite::rollback::Rollback;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -43,6 +44,8 @@ pub(super) struct Plan<'a> {
     pub steps: Vec<Step<'a>>,
     /// Without a catalog they stay, because a deletion could not be undone.
     created_later: Vec<&'a Member>,
+    /// Those among them stay in any case.
+    lost_history: BTreeSet<String>,
     pub files: Option<Files>,
     /// `protect` has started on the URL. Otherwise it is only the common prefix of some databases.
     pub is_protected: bool,
@@ -54,7 +57,17 @@ impl<'a> Plan<'a> {
         let described = Described::of(subject, nodes)?;
         let files = Files::read(subject, at, nodes)?;
         let is_protected = DirectoryStream::exists(&subject.url, &options(nodes)).map_err(exit::of)?;
-        let mut plan = Self { subject, at, nodes, steps: Vec::new(), created_later: Vec::new(), files, is_protected };
+        let lost_history = record::read(&subject.url, &options(nodes)).map_err(failure)?.lost_history;
+        let mut plan = Self {
+            subject,
+            at,
+            nodes,
+            steps: Vec::new(),
+            created_later: Vec::new(),
+            lost_history,
+            files,
+            is_protected,
+        };
         let at = plan.files.as_ref().map_or(at, |files| files.databases_at);
         let old_names_now = old_names(&subject.url, None, nodes)?;
         let old_names = old_names(&subject.url, Some(at), nodes)?;
@@ -87,7 +100,11 @@ impl<'a> Plan<'a> {
     }
 
     pub fn later_names(&self) -> Vec<&'a str> {
-        self.created_later.iter().map(|member| member.name.as_str()).collect()
+        self.created_later
+            .iter()
+            .map(|member| member.name.as_str())
+            .filter(|name| !self.lost_history.contains(*name))
+            .collect()
     }
 
     /// Whether the stored directory differs from that of the time.
@@ -135,6 +152,10 @@ impl<'a> Plan<'a> {
             );
         }
         for Member { name, url, .. } in &self.created_later {
+            if self.lost_history.contains(name) {
+                eprintln!("  warning: {name} has lost its history of that time, and keeps its latest contents");
+                continue;
+            }
             if self.files.is_some() {
                 eprintln!("  {name} was first stored later, and counts as deleted");
                 continue;

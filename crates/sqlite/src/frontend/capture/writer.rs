@@ -52,6 +52,9 @@ pub struct WriterRecord {
     /// The directory's own path at the last start, so that commands accept the paths that begin with it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub directory: Option<String>,
+    /// The members that were uploaded again after a loss. Each has existed before its stream's first commit.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub lost_history: BTreeSet<String>,
 }
 
 /// A rollback of a directory that has fenced its program.
@@ -175,6 +178,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-directory.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(record.directory.as_deref(), Some("/srv/data"));
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_a_lost_history_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-lost-history.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(Vec::from_iter(&record.lost_history), ["app.db"]);
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -157,8 +157,13 @@ fn advice_for_a_lost_or_corrupt_root_loses_nothing() {
             assert_eq!(lacking(&place, "URL"), cost);
             let (advice, url) = if let Harm::Cut = harm { ("new URL", "URL-2") } else { ("once with --adopt", "URL") };
             place.run("protect URL new/ -- true").fails(1, &[advice]);
-            let adopted = place.run(&format!("protect {url} data/ --files --adopt -- true"));
-            assert_eq!(adopted.fails(0, &[]).contains("history of a.db begins now"), (url, stream) == ("URL", "a.db"));
+            let before = humantime::format_rfc3339_millis(std::time::SystemTime::now());
+            place.run(&format!("protect {url} data/ --files --adopt -- true")).ok();
+            if (url, stream) == ("URL", "a.db") {
+                place.run(&format!("db restore URL past/ --at {before}")).fails(6, &["a.db has lost its history"]);
+                place.run(&format!("db rollback URL --at {before} --yes")).fails(0, &["a.db has lost its history"]);
+                place.run("protect URL data/ -- test -s data/a.db").ok();
+            }
             assert_eq!(lacking(&place, url), [""; 0]);
         }
     }

@@ -480,11 +480,11 @@ fn pds_relay(data: &[u8]) {
         let record = Record { at: state.newest, entries: vec![Entry::Fact(Fact::ServerValue(value))] };
         state.apply(&record).expect("any value can be stored");
     };
-    for prefix in
-        ["relay", "once.relay", "once.relay-cursor", "once.relay-future", "once.relay-exempt", "once.relay-stall"]
-    {
+    let kinds = ["", "-cursor", "-future", "-exempt", "-stall", "-audit"];
+    let names = kinds.map(|kind| format!("once.relay{kind}.{URL}"));
+    for name in names.into_iter().chain([format!("relay.{URL}"), format!("once.relay-lacks.{URL}#1")]) {
         let mut state = highwater_pds::State::default();
-        let value = ServerValue { name: format!("{prefix}.{URL}"), bytes: Bytes::copy_from_slice(data), expires: None };
+        let value = ServerValue { name, bytes: Bytes::copy_from_slice(data), expires: None };
         store(&mut state, value);
         let health = Health::load(&state, URL);
         for value in health.unstored_values(&state, URL) {

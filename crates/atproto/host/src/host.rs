@@ -139,6 +139,12 @@ impl Host {
         crate::subscription::first_commits(&self.shared, events).unwrap_or_default()
     }
 
+    /// Each account's last commit among the retained `events`, or none if they cannot be read.
+    #[must_use]
+    pub fn last_commits(&self, events: std::ops::RangeInclusive<u64>) -> Vec<highwater_pds::relay::rollback::Commit> {
+        crate::subscription::last_commits(&self.shared, events).unwrap_or_default()
+    }
+
     /// Durably records a state change that belongs to no account, such as that relays were asked to crawl.
     pub fn note(&self, fact: Fact) -> Pending<Result<(), CommitError>> {
         let (sender, waiting) = pending(stopped);

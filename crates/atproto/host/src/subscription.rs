@@ -338,6 +338,18 @@ pub(crate) fn first_commits(shared: &Shared, events: RangeInclusive<u64>) -> Opt
     Some(commits)
 }
 
+/// See [`crate::Host::last_commits`].
+pub(crate) fn last_commits(shared: &Shared, events: RangeInclusive<u64>) -> Option<Vec<Commit>> {
+    let mut commits = BTreeMap::new();
+    scan(shared, events, |_, account, _, frame| {
+        if let Some(commit) = Commit::of(account, frame) {
+            commits.insert(account, commit);
+        }
+        true
+    })?;
+    Some(commits.into_values().collect())
+}
+
 /// Visits the retained `events` in order, while `visit` returns true. `None` if they cannot be read.
 fn scan(
     shared: &Shared,

@@ -4,6 +4,7 @@
 //! Times are monotonic milliseconds. Source: the lexicons `com.atproto.sync.getHostStatus` and `requestCrawl`, and
 //! `cmd/relay/handlers.go` of indigo, Bluesky's relay implementation.
 
+pub mod audit;
 mod cursors;
 pub mod delivery;
 pub mod health;

@@ -16,6 +16,7 @@ mod storage;
 
 pub use fault::Fault;
 
+use super::audit::Audit;
 use super::delivery::Finding;
 use super::introduction::Introduction;
 use super::{BUSY_MS, Crawl, Local, Report, SETTLE_MS};
@@ -179,7 +180,9 @@ pub struct Health {
     last_check: Response,
     last_crawl: Option<Crawl>,
     check_at: Option<u64>,
+    is_stopping: bool,
     introduction: Introduction,
+    audit: Audit,
 }
 
 impl Health {
@@ -327,9 +330,6 @@ impl Health {
         }
         self.needed = self.needed.min(newest);
         self.find_ahead(local, check);
-        if let Check::Reported(report) = check {
-            self.introduction.compare_count(report, self.needed);
-        }
         if self.is_prompted() && (self.ahead_at.is_some() || status == Some("banned")) {
             self.last_check = Response::Offline;
             self.wait = None;
@@ -495,7 +495,7 @@ impl Health {
         if has_read && !findings.contains(&Finding::Unknown) {
             self.needed = cursor;
             self.enter(Verdict::Current, local.now);
-        } else if may_read && self.phase == Phase::Quiet {
+        } else if may_read && (self.phase == Phase::Quiet || self.is_stopping) {
             self.enter(Verdict::Unknown(Doubt::Unverifiable), local.now);
         }
     }

@@ -9,7 +9,7 @@
 use super::cursors;
 use super::health::Check;
 use super::stored::{self, Entry};
-use super::{BUSY_MS, CRAWL_MS, DIAL_MS, Local, Report, SETTLE_MS};
+use super::{BUSY_MS, CRAWL_MS, DIAL_MS, Local, SETTLE_MS};
 use crate::account::{Account, AccountId, Position};
 use crate::identity::RESTORED;
 use crate::state::State;
@@ -111,23 +111,6 @@ struct Repeat {
     until: u64,
 }
 
-/// The active accounts, which a relay should count once it has read the event `seq`.
-#[derive(Debug, Clone, Copy, Default)]
-struct ExpectedCount {
-    accounts: u64,
-    seq: u64,
-}
-
-/// How a relay's count compares with the active accounts whose events it has read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-enum Count {
-    #[default]
-    Complete,
-    Short,
-    /// It has risen since it was short. A later commit adds an account, but not the posts that were dropped.
-    Owed,
-}
-
 /// The announcement of the accounts to one relay.
 #[derive(Debug, Clone, Default)]
 pub struct Introduction {
@@ -136,8 +119,8 @@ pub struct Introduction {
     reach: Reach,
     /// The active and waiting accounts at startup. A relay that counts fewer has not read from the start.
     active_accounts: u64,
-    expected_count: ExpectedCount,
-    count: Count,
+    /// The active accounts at the last check.
+    expected_accounts: u64,
     /// The count of subscriptions without a cursor at the last tick.
     joins_seen: u64,
     /// When the relay may have connected after a crawl request. Each time stays until a check from then on.
@@ -172,12 +155,7 @@ impl Introduction {
         let waiting = state.by_did_order().filter(|row| row.position().is_some() && is_waiting(state, row));
         let active_accounts = crate::boot::live(state).chain(waiting).count() as u64;
         let reads_restore = stage == Some(Stage::New) && cursors::is_unchecked_since_restore(state, url);
-        let count = match entry.map(|entry| entry.word) {
-            Some("short") => Count::Short,
-            Some("owed") => Count::Owed,
-            _ => Count::Complete,
-        };
-        Self { stage, active_accounts, count, reads_restore, wants_check, ..Self::default() }
+        Self { stage, active_accounts, reads_restore, wants_check, ..Self::default() }
     }
 
     /// The relay's last count of accounts, which outlasts a restart.
@@ -189,36 +167,14 @@ impl Introduction {
         }
     }
 
-    /// Whether the relay has dropped the events of an active account, as it does if it cannot resolve the DID.
-    #[must_use]
-    pub fn lacks_accounts(&self) -> bool {
-        self.count != Count::Complete
+    /// Takes the number of active accounts.
+    pub(super) fn expect_accounts(&mut self, accounts: u64) {
+        self.expected_accounts = accounts;
     }
 
-    /// Every active account has been sent again. The relay's count means nothing until it has read that.
-    pub fn resent(&mut self) {
-        self.count = Count::Complete;
-        self.expected_count = ExpectedCount::default();
-    }
-
-    /// Takes the number of active accounts as of the event `newest`.
-    pub(super) fn expect_accounts(&mut self, accounts: u64, newest: u64) {
-        if accounts > self.expected_count.accounts {
-            self.expected_count.seq = newest;
-        }
-        self.expected_count.accounts = accounts;
-    }
-
-    /// Compares the relay's count with the active accounts. The cursor `needed` confirms every event, but a relay may
-    /// never report that one on a busy PDS.
-    pub(super) fn compare_count(&mut self, report: &Report, needed: u64) {
-        let Some(cursor) = report.seq.filter(|_| self.count != Count::Owed) else { return };
-        let ExpectedCount { accounts, seq } = self.expected_count;
-        if report.accounts.is_none_or(|count| count >= accounts) {
-            self.count = Count::Complete;
-        } else if cursor >= seq.min(needed) && matches!(self.stage, Some(Stage::Known { .. })) {
-            self.count = Count::Short;
-        }
+    /// Whether the relay needs no announcement.
+    pub(super) fn is_known(&self) -> bool {
+        matches!(self.stage, Some(Stage::Known { .. }))
     }
 
     /// The relay has missed events that it will not read, so it needs every account again.
@@ -236,7 +192,7 @@ impl Introduction {
     /// count decides. A small drop that leaves every active account comes from accounts that have moved away.
     pub(super) fn has_lost_data(&self, cursor: Option<u64>, count: Option<u64>) -> bool {
         let has_dropped =
-            |(before, count): (u64, u64)| count <= before / 2 || count < before.min(self.expected_count.accounts);
+            |(before, count): (u64, u64)| count <= before / 2 || count < before.min(self.expected_accounts);
         cursor == Some(0) || self.counted_accounts().zip(count).is_some_and(has_dropped)
     }
 
@@ -267,8 +223,6 @@ impl Introduction {
             Stage::New => Entry { word: "new", number: 0 },
             Stage::Ahead => Entry { word: "ahead", number: 0 },
             Stage::Claimed => Entry { word: "claimed", number: 0 },
-            Stage::Known { accounts } if self.count == Count::Short => Entry { word: "short", number: accounts },
-            Stage::Known { accounts } if self.count == Count::Owed => Entry { word: "owed", number: accounts },
             Stage::Known { accounts } => Entry { word: "known", number: accounts },
         };
         stored::change(state, Stage::name(url), entry)
@@ -319,9 +273,6 @@ impl Introduction {
             None => Stage::New,
             Some(Stage::Known { accounts: before }) => {
                 let accounts = count.unwrap_or(before);
-                if self.count == Count::Short && accounts > before {
-                    self.count = Count::Owed;
-                }
                 if self.has_lost_data(cursor, count) { Stage::New } else { Stage::Known { accounts } }
             }
             Some(new) => new,
@@ -363,7 +314,6 @@ impl Introduction {
             }
             _ => return false,
         }
-        self.resent();
         true
     }
 

@@ -1,5 +1,6 @@
 //! Runs the relay decisions against a model of indigo, with seeded writes, outages, strangers and restarts.
 
+mod audits;
 mod gaps;
 mod outages;
 mod restarts;
@@ -16,6 +17,7 @@ use highwater_base::Random;
 use highwater_base::random::SplitMix;
 use highwater_repo::Tid;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 const URL: &str = "https://relay.test";
 const ACCOUNTS: u64 = 4;
@@ -58,6 +60,8 @@ struct Relay {
     revs: BTreeMap<u64, Tid>,
     /// The accounts whose events it drops, because it cannot resolve their DIDs.
     unresolved: BTreeSet<u64>,
+    /// What `getRepoStatus` returns in place of the truth.
+    lookup: Option<Lookup>,
 }
 
 #[derive(Default)]
@@ -199,6 +203,7 @@ impl World {
         if !self.health.needs_final_check(local.seq) {
             return;
         }
+        self.health.begin_stop();
         self.with_response(|world, check, _| {
             world.observe(check);
             world.health.checked(local, local.seq, check);
@@ -212,7 +217,7 @@ impl World {
     fn check_for_subscriber(&mut self, rejected: Option<u64>, check: Check<'_>) {
         self.requests += 1;
         let rollback = self.health.unverified_cursor().and_then(|_| self.find_rollback(check));
-        self.health.introduction().expect_accounts(ACCOUNTS, self.state.sequence.durable);
+        self.health.introduction().expect_accounts(ACCOUNTS);
         self.health.subscriber_checked(self.local(), rejected, check);
         if let Some(cursor) = rollback {
             self.health.found_rollback(cursor);
@@ -222,6 +227,34 @@ impl World {
 
     fn tick_server(&mut self) {
         self.with_response(Self::tick_with);
+        self.audit();
+    }
+
+    fn audit(&mut self) {
+        let local = self.local();
+        let Some(cursor) = self.health.cursor_to_audit(local) else { return };
+        if let Some(events) = self.health.audit().events_to_scan(cursor) {
+            let commits = self.commits(&events);
+            self.health.audit().passed(local.now, cursor, &commits);
+        }
+        let Some(account) = self.health.audit().next_account(local.now, |_| true) else { return };
+        self.requests += 1;
+        let lookup = self.repo_status(account);
+        let events = self.health.audit().looked_up(local.now, account, &lookup);
+        if !self.health.is_idle()
+            && let Some(cursor) = events.and_then(|events| self.rollback_among(&events))
+        {
+            self.health.found_rollback(cursor);
+        }
+        self.store();
+    }
+
+    fn repo_status(&self, account: AccountId) -> Lookup {
+        if matches!(self.relay.condition, Condition::Down | Condition::Removed | Condition::WithoutMethods) {
+            return Lookup::Failed(String::new());
+        }
+        let held = self.relay.revs.get(&account.0).map_or(Lookup::NotFound, |rev| Lookup::Active(Some(*rev)));
+        self.relay.lookup.clone().unwrap_or(held)
     }
 
     /// Makes the calls of the server's thread for one relay, in its order.
@@ -264,6 +297,7 @@ impl World {
             return;
         }
         if self.health.take_introduction(self.joins) {
+            self.health.audit().restart_after(local.seq);
             self.relay.announcements += 1;
             assert!(
                 self.relay.cursor > 0 && self.relay.announcements == 1,
@@ -293,16 +327,21 @@ impl World {
     }
 
     fn find_rollback(&self, check: Check<'_>) -> Option<u64> {
-        let events = self.health.events_to_verify(check)?;
+        self.rollback_among(&self.health.events_to_verify(check)?)
+    }
+
+    fn commits(&self, events: &RangeInclusive<u64>) -> Vec<Commit> {
         let passed = self.events.iter().enumerate().filter(|(index, _)| events.contains(&(*index as u64 + 1)));
-        let commits = Vec::from_iter(passed.map(|(index, &(account, _))| Commit {
+        Vec::from_iter(passed.map(|(index, &(account, _))| Commit {
             account: AccountId(account),
             since: self.rev_before(account, index),
             rev: rev(index),
-        }));
-        let look_up = |AccountId(account)| {
-            Some((Lookup::Active(self.relay.revs.get(&account).copied()), self.rev_before(account, self.events.len())))
-        };
+        }))
+    }
+
+    fn rollback_among(&self, events: &RangeInclusive<u64>) -> Option<u64> {
+        let commits = self.commits(events);
+        let look_up = |account| Some((self.repo_status(account), self.rev_before(account.0, self.events.len())));
         rollback::is_confirmed(&commits, &Vec::from_iter((0..ACCOUNTS).map(AccountId)), look_up)
             .then_some(*events.end())
     }
@@ -312,7 +351,7 @@ impl World {
             self.health.found_rollback(cursor);
         }
         let sent = Sent { replayed_after: self.cursors.first().copied().unwrap_or(u64::MAX), joins: self.joins };
-        self.health.introduction().expect_accounts(ACCOUNTS, self.state.sequence.durable);
+        self.health.introduction().expect_accounts(ACCOUNTS);
         self.health.observe_firehose(&self.state, self.expired_through as u64, sent, check);
     }
 
@@ -482,6 +521,7 @@ fn every_outage_is_a_fault_and_every_relay_hears_of_each_account_once() {
         world.restart();
         for _ in 0..4 {
             world.round(&mut random);
+            assert!(!world.health.audit().lacks_commits(), "seed {seed}: a false alarm");
         }
         world.run(130, &mut random);
         let events = world.events.len();

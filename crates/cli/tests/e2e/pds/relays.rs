@@ -533,14 +533,16 @@ fn relay_that_catches_up_ends_a_stored_problem() {
 
 /// Regression: a relay that could not resolve a DID dropped the account's posts, and the status showed nothing.
 #[test]
-fn uncounted_account_is_a_notice_and_a_resync_sends_its_identity() {
+fn dropped_account_is_a_notice_and_a_resync_sends_its_identity() {
     let (folder, relay) = (folder(), Relay::start());
+    *relay.repo_response.lock().expect("intact") = (404, r#"{"error":"RepoNotFound"}"#.to_owned());
     let mut server = start_with_relay(folder.path(), &relay, false);
     server.restart();
     create(&server, &[]);
     relay.respond_with(200, r#"{"status":"active","seq":3,"accountCount":0}"#);
     wait_for("the announcement", || (super::newest(&server) == 6).then_some(()));
-    relay.respond_with(200, r#"{"status":"active","seq":6,"accountCount":0}"#);
+    relay.respond_with(200, r#"{"status":"active","seq":6,"accountCount":1}"#);
+    wait_for("a lookup", || relay.requests(0)?.into_iter().find(|request| request.starts_with("repo")));
     wait_for("the notice", || status(&server).ok().contains("DID resolution").then_some(()));
     assert!(status(&server).ok().contains("next: highwater pds announce --resync --yes"));
     let mut socket = subscribe(&server, "?cursor=6");

@@ -3,6 +3,7 @@
 //! An AT Protocol relay subscribes to this PDS's firehose. This module checks each relay with `getHostStatus`, and asks
 //! it to subscribe with `requestCrawl`.
 
+mod audit;
 mod requests;
 mod restarts;
 
@@ -142,6 +143,7 @@ impl Relays {
                 let relay = &this.relays[index];
                 while this.host.ended().is_none() {
                     this.tick(relay, &context);
+                    this.audit(relay, &context);
                     std::thread::sleep(TICK);
                 }
             });
@@ -278,6 +280,8 @@ impl Relays {
             relay = relay.url,
             "a relay is new or has missed events; announcing the accounts"
         );
+        let newest = self.host.state(|state| state.sequence.durable);
+        relay.lock_state().health.audit().restart_after(newest);
         for account in self.host.state(|state| pending.owed_accounts(state)) {
             match self.host.introduce(account).wait() {
                 Ok(()) => {}
@@ -504,12 +508,12 @@ impl Announcer for Relays {
     }
 
     fn lacks_accounts(&self) -> bool {
-        self.relays.iter().any(|relay| relay.lock_state().health.introduction().lacks_accounts())
+        self.relays.iter().any(|relay| relay.lock_state().health.audit().lacks_commits())
     }
 
     fn accounts_resent(&self) {
         for relay in &self.relays {
-            drop(self.update(relay, |health| health.introduction().resent()));
+            drop(self.update(relay, |health| health.audit().resent()));
         }
     }
 

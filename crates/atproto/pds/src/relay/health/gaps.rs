@@ -3,8 +3,9 @@
 //!
 //! Anyone can subscribe with any cursor, so every finding needs the configured relay's own report.
 
-use super::{Check, Health, Verdict};
+use super::{Check, Health, Response, Verdict};
 use crate::relay::Local;
+use crate::relay::audit::Audit;
 use crate::relay::subscriptions::Sent;
 use crate::state::State;
 use std::ops::RangeInclusive;
@@ -17,9 +18,23 @@ impl Health {
         self.observe_firehose(state, expired_through, sent, check);
     }
 
-    /// Counts the accounts that the relay should have. Call it before reading the newest event for [`Self::checked`].
+    /// Counts the accounts that the relay should have. Call it before [`Self::checked`].
     pub fn expect_accounts(&mut self, state: &State) {
-        self.introduction.expect_accounts(crate::boot::live(state).count() as u64, state.sequence.durable);
+        self.introduction.expect_accounts(crate::boot::live(state).count() as u64);
+    }
+
+    /// The comparison of revisions with this relay.
+    pub fn audit(&mut self) -> &mut Audit {
+        &mut self.audit
+    }
+
+    /// The last event that the relay has passed, if the audit may run now. A startup alone never allows that.
+    #[must_use]
+    pub fn cursor_to_audit(&self, local: Local) -> Option<u64> {
+        let may_dial = self.last_check != Response::NoCursor || local.subscribed && self.audit.is_interrupted();
+        let is_reading = self.fault().is_none() && self.ahead_at.is_none() && self.introduction.is_known();
+        let cursor = self.cursor.seq().filter(|_| may_dial && is_reading)?;
+        Some(cursor.min(self.newest))
     }
 
     pub(crate) fn observe_firehose(&mut self, state: &State, expired_through: u64, sent: Sent, check: Check<'_>) {

@@ -13,6 +13,11 @@ impl Health {
                 "reports a cursor that is ahead of this PDS, as after a restore that was not marked, so it will skip \
                  new posts. Run `highwater pds announce --force`, and then `highwater status` for the remedy",
             ),
+            _ if self.audit.lacks_commits() => Some(
+                "has missed commits that its cursor has passed. Run `highwater pds announce --resync --yes`. It skips \
+                 posts after a restore that was not marked, and drops them while DID resolution fails or gives another \
+                 PDS or key. `highwater pds check-relay` lists the accounts that still differ",
+            ),
             Verdict::Unknown(Doubt::Inherited) => Some(
                 "has not reported what it has read since this PDS was upgraded or taken over. To find out whether it \
                  reads, run `highwater pds announce --force`",
@@ -28,11 +33,6 @@ impl Health {
             Verdict::Unknown(Doubt::Unreported) | Verdict::Asking { .. } => {
                 Some("does not report what it has read. `highwater pds check-relay` compares the accounts with it")
             }
-            _ if self.introduction.lacks_accounts() => Some(
-                "has counted fewer accounts than are active here. It drops an account's posts if DID resolution fails \
-                 or names another PDS. Once that is repaired, run `highwater pds announce --resync --yes`. \
-                 `highwater pds check-relay` lists the accounts that it still lacks",
-            ),
             _ => None,
         }
     }

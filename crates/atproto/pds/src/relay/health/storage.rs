@@ -2,7 +2,8 @@
 
 use super::{Cause, Cursor, Doubt, Health, LAG_MS, Phase, STALL_MS, Verdict, Wait};
 use crate::relay::SETTLE_MS;
-use crate::relay::cursors::{cursor_name, stored_cursor};
+use crate::relay::audit::Audit;
+use crate::relay::cursors::{cursor_name, is_unchecked_since_restore, stored_cursor};
 use crate::relay::introduction::Introduction;
 use crate::relay::stored::{self, Entry};
 use crate::state::State;
@@ -56,7 +57,13 @@ impl Health {
         let cause = if ahead.is_none() && withheld.is_some() { Cause::Subscriber } else { Cause::None };
         let exempt = stored::read(state, &exempt_name(url)).or_else(|| stored_cursor(state, url));
         let needs_check = confirmed < newest || verdict == Verdict::Banned;
+        let audit_start = if is_unchecked_since_restore(state, url) {
+            state.sequence.floor
+        } else {
+            exempt.map_or(newest, |entry| entry.number)
+        };
         Self {
+            audit: Audit::load(state, url, audit_start),
             verdict,
             cursor,
             newest,
@@ -94,6 +101,11 @@ impl Health {
         is_waiting && self.cursor.seq() > Some(0) && self.fault().is_none()
     }
 
+    /// No probe can follow, so events that lookups cannot show become a notice, as they do after a startup.
+    pub fn begin_stop(&mut self) {
+        self.is_stopping = true;
+    }
+
     /// As [`Self::cursor_to_look_up`], after that check. There is no time to wait for the cursor to move.
     #[must_use]
     pub fn final_cursor_to_look_up(&self) -> Option<u64> {
@@ -124,7 +136,8 @@ impl Health {
     /// The last event that needs no check, if it must still be stored. Store it at startup, before any write.
     #[must_use]
     pub fn unstored_exemption(&self, state: &State, url: &str) -> Option<ServerValue> {
-        let is_exempt = self.is_prompted() || self.verdict == Verdict::Unknown(Doubt::Unreported);
+        let is_undecidable = self.is_stopping && self.verdict == Verdict::Unknown(Doubt::Unverifiable);
+        let is_exempt = is_undecidable || self.is_prompted() || self.verdict == Verdict::Unknown(Doubt::Unreported);
         let number = if is_exempt { self.newest } else { self.exempt_through };
         let name = exempt_name(url);
         let is_stored = stored::read(state, &name).is_some_and(|entry| !is_exempt || entry.number >= number);
@@ -161,6 +174,7 @@ impl Health {
         ]
         .into_iter()
         .flatten()
+        .chain(self.audit.unstored(state, url))
         .collect()
     }
 }

@@ -1,6 +1,7 @@
 //! Tests when the accounts are announced to a relay.
 
 use super::*;
+use crate::relay::Report;
 use crate::relay::health::Health;
 use crate::sequence::Seq;
 
@@ -204,20 +205,11 @@ fn stored_values_match_the_golden_file() {
 }
 
 #[test]
-fn missing_account_is_owed_unless_it_has_left() {
-    let mut lines = String::new();
-    for (accounts, is_owed) in [(2, false), (3, true)] {
+fn retired_stages_need_no_announcement() {
+    for file in [include_str!("../../../golden/relay-gaps-1.txt"), include_str!("../../../golden/relay-owed-1.txt")] {
+        let (name, text) = file.lines().next_back().unwrap().split_once(' ').unwrap();
         let mut state = pds(true);
-        let mut introduction = Introduction { stage: Some(Stage::Known { accounts: 2 }), ..Introduction::default() };
-        for (active, counted) in [(3, 2), (accounts, accounts)] {
-            let report = Report { status: None, seq: Some(10), accounts: Some(counted) };
-            introduction.expect_accounts(active, 10);
-            introduction.checked(at(0), Check::Reported(&report));
-            introduction.compare_count(&report, 10);
-        }
-        let value = introduction.unstored(&state, URL).unwrap();
-        lines = format!("{} {}\n", value.name, String::from_utf8_lossy(&value.bytes));
-        assert_eq!(restart(&mut state, &introduction).lacks_accounts(), is_owed);
+        state.values.set(&ServerValue { name: name.into(), bytes: text.into(), expires: None }, state.newest);
+        assert!(Introduction::load(&state, URL).is_known());
     }
-    assert_eq!(lines, include_str!("../../../golden/relay-owed-1.txt"));
 }

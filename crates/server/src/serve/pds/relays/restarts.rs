@@ -7,6 +7,7 @@ use highwater_node::data_dir::rehearsal;
 use highwater_pds::relay::introduction::Introduction;
 use highwater_pds::relay::rollback;
 use highwater_xrpc::Context;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
@@ -36,6 +37,7 @@ impl Relays {
 
     fn final_check(&self, relay: &Relay, context: &Context) {
         let _checking = relay.checking.locked();
+        relay.lock_state().health.begin_stop();
         self.check(relay, context, self.local(false), false);
         let Some(cursor) = relay.lock_state().health.final_cursor_to_look_up() else { return };
         self.look_up_unconfirmed(relay, cursor, false);
@@ -88,6 +90,11 @@ impl Relays {
     /// The relay's cursor, if lookups show that it has skipped commits because of a rollback.
     pub(super) fn find_rollback(&self, relay: &Relay, response: &HostStatus) -> Option<u64> {
         let events = relay.lock_state().health.events_to_verify(response.check())?;
+        self.rollback_among(relay, events)
+    }
+
+    /// The same, for `events` that end at its cursor.
+    pub(super) fn rollback_among(&self, relay: &Relay, events: RangeInclusive<u64>) -> Option<u64> {
         let cursor = *events.end();
         let accounts = self.host.state(|state| Introduction::default().owed_accounts(state));
         let look_up = |account| {

@@ -1,0 +1,103 @@
+//! Tests the comparison of revisions at a relay whose cursor and count look healthy.
+
+use super::*;
+
+/// Regression: an inactive account made up the relay's count.
+#[test]
+fn dropped_account_is_found_whatever_the_relay_counts() {
+    for seed in 0..20 {
+        let (mut world, mut random) = with_reading_relay(seed, 130);
+        world.relay.unresolved.insert(ACCOUNTS);
+        world.send(ACCOUNTS, false);
+        world.run(10, &mut random);
+        world.disturb(&mut random);
+        world.run(60, &mut random);
+        world.restart();
+        assert!(world.has_notice("--resync"), "seed {seed}");
+    }
+}
+
+/// Regression: nothing was compared without a stored cursor.
+#[test]
+fn rollback_to_an_earlier_release_is_found() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.state.values = State::default().values;
+    let cursor = world.roll_back();
+    for _ in 0..3 {
+        world.send(1, false);
+    }
+    world.run(60, &mut random);
+    assert_eq!(world.health.fault(), Some(Fault::Ahead(cursor)));
+}
+
+/// Regression: a later post replaced the lost revision while the checks failed.
+#[test]
+fn skipped_posts_are_found_after_failed_checks() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.roll_back();
+    world.relay.condition = Condition::WithoutMethods;
+    world.subscribe_stranger(Some(1));
+    for account in [1, 1, 1, 0] {
+        world.send(account, false);
+    }
+    world.run(5, &mut random);
+    world.relay.condition = Condition::Up;
+    world.run(60, &mut random);
+    assert!(world.has_notice("--resync"));
+}
+
+#[test]
+fn failed_lookups_are_repeated_and_the_finding_matches_the_golden_file() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.relay.lookup = Some(Lookup::Failed(String::new()));
+    world.write(1);
+    world.run(100, &mut random);
+    assert_eq!(world.health.notice(), None);
+    world.relay.lookup = Some(Lookup::NotFound);
+    let mut lines = Vec::new();
+    for _ in 0..200 {
+        world.run(1, &mut random);
+        lines.push(world.stored_line("once.relay-audit.") + &world.stored_line("once.relay-lacks."));
+    }
+    lines.dedup();
+    assert_eq!(lines.concat(), include_str!("../../../golden/relay-audit-1.txt"));
+
+    let mut deactivated = world.health.clone();
+    deactivated.audit().next_account(world.local().now, |_| false);
+    assert_eq!(deactivated.notice(), None);
+    world.relay.lookup = None;
+    world.run(200, &mut random);
+    world.restart();
+    assert_eq!(world.health.notice(), None, "the commit has arrived after all");
+}
+
+#[test]
+fn busy_pds_makes_few_lookups_and_raises_no_false_alarm() {
+    let throttled = Lookup::Inactive(Some("throttled".into()));
+    for (lookup, seconds) in [(Lookup::NotFound, 15), (Lookup::Active(None), 300), (throttled, 300)] {
+        let (mut world, mut random) = with_reading_relay(0, 130);
+        world.restart();
+        world.requests = 0;
+        for second in 0..300 {
+            world.relay.lookup = (second < seconds).then(|| lookup.clone());
+            world.send(second % 50, false);
+            world.run(1, &mut random);
+            assert_eq!((world.health.fault(), world.health.notice()), (None, None), "{lookup:?}");
+        }
+        assert!(world.requests <= 300 / 2 + 300 / 5, "{}", world.requests);
+    }
+}
+
+/// Regression: a clean stop just after a handle change, which no lookup shows, led to a fault.
+#[test]
+fn identity_before_a_clean_stop_is_a_notice() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.write(1);
+    world.stop_cleanly();
+    world.health.looked_up(world.local(), world.relay.reported as u64, &[Finding::Unknown]);
+    world.store();
+    world.relay.condition = Condition::GaveUp;
+    world.restart();
+    world.run(130, &mut random);
+    assert!(world.has_notice("announce --force"));
+}

@@ -1,0 +1,54 @@
+//! Makes the lookups that `highwater_pds::relay::audit` schedules.
+
+use super::{Relay, Relays};
+use highwater_base::{Clock as _, Lock as _};
+use highwater_pds::AccountId;
+use highwater_pds::account::Position;
+use highwater_pds::relay::delivery::Lookup;
+use highwater_xrpc::Context;
+
+impl Relays {
+    /// Compares at most one account with the relay.
+    pub(super) fn audit(&self, relay: &Relay, context: &Context) {
+        let local = self.local(context.subscribers() > 0);
+        let Some(cursor) = relay.lock_state().health.cursor_to_audit(local) else { return };
+        let events = relay.lock_state().health.audit().events_to_scan(cursor);
+        if let Some(events) = events {
+            let commits = self.host.last_commits(events);
+            relay.lock_state().health.audit().passed(local.now, cursor, &commits);
+        }
+        let mut relay_state = relay.lock_state();
+        let audit = relay_state.health.audit();
+        let lacked_commits = audit.lacks_commits();
+        let next = self.host.state(|state| {
+            let is_active = |id| state.accounts.get(&id).is_some_and(|row| row.position() == Some(Position::Active));
+            let account = audit.next_account(local.now, is_active)?;
+            Some((account, state.accounts.get(&account)?.did.clone()))
+        });
+        let has_changed = audit.lacks_commits() != lacked_commits;
+        drop(relay_state);
+        if let Some((account, did)) = next {
+            self.compare(relay, account, did.as_str());
+        } else if has_changed {
+            let _checking = relay.checking.locked();
+            let health = relay.lock_state().health.clone();
+            self.store(&relay.url, &health);
+        }
+    }
+
+    fn compare(&self, relay: &Relay, account: AccountId, did: &str) {
+        let lookup = self.repo_status(relay, did).unwrap_or_else(|why| Lookup::Failed(why.to_string()));
+        let now = self.clock.monotonic();
+        // The search for a rollback comes first, so that the status never shows the wrong remedy.
+        let mut preview = relay.lock_state().health.clone();
+        let events = preview.audit().looked_up(now, account, &lookup).filter(|_| !preview.is_idle());
+        let rollback = events.and_then(|events| self.rollback_among(relay, events));
+        let _checking = relay.checking.locked();
+        drop(self.update(relay, |health| {
+            health.audit().looked_up(now, account, &lookup);
+            if let Some(cursor) = rollback {
+                health.found_rollback(cursor);
+            }
+        }));
+    }
+}

@@ -107,6 +107,11 @@ impl Handle {
     /// # Errors
     /// `Conflict` if there is no off-site backup, or its round fails.
     pub async fn take_over_offsite(&self) -> Result<(), ClusterError> {
+        if crate::data_dir::rehearsal::is_on() {
+            let why =
+                "this server is a rehearsal, and backs nothing up; to replace the owner, restore without `--rehearsal`";
+            return Err(Rejection::Conflict(why.to_owned()).into());
+        }
         if !self.routes().topology.supports(V10) {
             return Err(Rejection::Conflict("a takeover needs every node to be upgraded".to_owned()).into());
         }

@@ -82,6 +82,7 @@ fn a_rehearsal_with_the_settings_of_production_changes_nothing_outside() {
     let hook = || highwater(["subscription", "list", "--json", "--url", &url]).ok();
     wait_for("the webhook's turn", || hook().contains("rehearsal").then_some(()));
     highwater(["cluster", "init", "--peer-address", "127.0.0.1", "--url", &url]).fails(1, &["rehearsal"]);
+    highwater(["backup", "take-over", "--url", &url]).fails(1, &["is a rehearsal", "without `--rehearsal`"]);
     server.terminate();
     assert!(outside.accept().is_err());
     assert_eq!(files(&bucket.folder), before);

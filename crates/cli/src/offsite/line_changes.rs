@@ -1,24 +1,32 @@
 //! Warns that a restore point may have a copy's data, and says how to get the original's.
 
-use super::arguments::KeyArguments;
+use super::arguments::PointArguments;
 use crate::output;
-use highwater_node::offsite::{Bucket, Cause, Kind, LineChange, Point, line_changes, other_writers};
+use highwater_node::offsite::{Bucket, Cause, Kind, LineChange, Point, line_changes, other_writers_at};
 use highwater_sqlite::capture::quoted;
 use serde_json::{Value, json};
 
 /// Older changes get one line each, without a command.
 const EXPLAINED_MAX: usize = 3;
 
-/// Prints the other writers beside a point that the user did not name. Prints and returns the changes before it.
-pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArguments) -> Vec<LineChange> {
+/// Prints and returns the changes before a point that the user did not name, and the other writers beside it.
+pub fn report(
+    bucket: &Bucket,
+    points: &[Point],
+    chosen: &Point,
+    arguments: &PointArguments,
+) -> (Vec<LineChange>, Vec<Point>) {
     let changes = line_changes(bucket, points, chosen).unwrap_or_else(|error| {
         eprintln!("highwater: warning: cannot tell whether a copy wrote the restore point {}: {error}", chosen.id());
         Vec::new()
     });
     let url = quoted(bucket.url());
-    let key_file = key.offsite_key_file.as_ref();
+    let key_file = arguments.key.offsite_key_file.as_ref();
     let key_flag = key_file.map_or(String::new(), |file| format!(" --offsite-key-file {}", quoted(file.display())));
-    for other in other_writers(points, chosen) {
+    let others = other_writers_at(points, chosen, arguments.at);
+    for other in &others {
+        let is_earlier = arguments.at.is_some_and(|at| other.time <= at);
+        let activity = if is_earlier { "backed up here before --at" } else { "backs up here" };
         let choice = if other.history() == chosen.history() && other.line() == chosen.line() {
             "One of the two is a disk clone, and this restore takes the one that wrote last"
         } else if other.time > chosen.time {
@@ -29,7 +37,7 @@ pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArgume
              or a retired machine that was started again"
         };
         eprintln!(
-            "highwater: warning: another server also backs up here, last at {}. {choice}. \
+            "highwater: warning: another server also {activity}, last at {}. {choice}. \
              To restore the other's data, run:\n  \
              highwater restore {url}{key_flag} --point {} --data NEW_DIRECTORY",
             output::time(other.time.0),
@@ -63,7 +71,7 @@ pub fn report(bucket: &Bucket, points: &[Point], chosen: &Point, key: &KeyArgume
             last.id()
         );
     }
-    changes
+    (changes, others)
 }
 
 pub fn to_json(change: &LineChange) -> Value {

@@ -82,9 +82,8 @@ pub fn select(backup: &Path, arguments: &PointArguments, except_damaged: bool) -
     let backup = if except_damaged { Backup::salvage(&bucket, point) } else { Backup::open(&bucket, point) };
     let backup = backup.map_err(failure)?;
     let is_named = arguments.point.is_some();
-    let line_changes =
-        if is_named { Vec::new() } else { line_changes::report(&bucket, &points, &point, &arguments.key) };
-    let other_writers = if is_named { Vec::new() } else { offsite::other_writers(&points, &point) };
+    let (line_changes, other_writers) =
+        if is_named { Default::default() } else { line_changes::report(&bucket, &points, &point, arguments) };
     Ok(Some(Selected { bucket, point, backup, last_complete, line_changes, other_writers }))
 }
 

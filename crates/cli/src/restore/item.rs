@@ -91,6 +91,7 @@ pub(super) fn print_file(
         fields["path"] = json!(file);
         fields["bytes"] = bytes.into();
         fields["point"] = json!(source.point().map(|point| point.id()));
+        fields["other_writers"] = json!(source.other_writers());
         return output::json(&fields);
     }
     let as_of = as_of.or_else(|| source.point().map(|point| point.to_string()));

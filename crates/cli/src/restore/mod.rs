@@ -124,7 +124,6 @@ fn report_losses(outcome: &Outcome, admitted: Option<String>) -> Result<()> {
 fn print(outcome: &Outcome, data: &Path, source: &Source, arguments: &RestoreArguments) -> Result<()> {
     let point = source.point();
     let line_changes = source.selected().into_iter().flat_map(|selected| &selected.line_changes);
-    let other_writers = source.selected().into_iter().flat_map(|selected| &selected.other_writers);
     let Outcome { contents, findings, resumed_bytes, .. } = outcome;
     let is_rehearsal = arguments.rehearsal || rehearsal::is_backup_id(&contents.cluster_id);
     if arguments.json {
@@ -138,7 +137,7 @@ fn print(outcome: &Outcome, data: &Path, source: &Source, arguments: &RestoreArg
             "absent": contents.absent,
             "point": point.map(|point| point.id()),
             "line_changes": Vec::from_iter(line_changes.map(offsite::line_changes::to_json)),
-            "other_writers": Vec::from_iter(other_writers.map(|point| point.id())),
+            "other_writers": source.other_writers(),
             "resumed_bytes": resumed_bytes,
             "lost": findings.losses,
             "omitted_forks": findings.omitted_forks,

@@ -45,6 +45,11 @@ impl Source {
         self.selected().map(|selected| selected.point)
     }
 
+    /// The IDs of [`Selected::other_writers`].
+    pub(crate) fn other_writers(&self) -> Vec<String> {
+        self.selected().into_iter().flat_map(|selected| &selected.other_writers).map(Point::id).collect()
+    }
+
     pub fn warn_of_rehearsal(&self) {
         if rehearsal::is_backup_id(&self.reader().describe().cluster_id) {
             eprintln!("highwater: this backup was taken from a rehearsal, and may hold its test writes");

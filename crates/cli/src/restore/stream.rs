@@ -86,6 +86,7 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
         if arguments.json {
             let mut result = json!(copied);
             result["not_restored"] = json!(omitted);
+            result["other_writers"] = json!(source.other_writers());
             output::json(&result)?;
         } else {
             copied.print(&copy);

@@ -4,12 +4,14 @@ use super::branch;
 use super::error::Error;
 use super::line;
 use super::listing::Listing;
+use super::past;
 use super::point::{Kind, Point, Run, tips_at};
 use super::record::{Reason, Record};
 use super::retention::HOUR_MS;
 use super::writer::Writer;
 use highwater_base::Millis;
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 /// The owner's newest restore point, or the newest up to the time `at`.
 /// # Errors
@@ -18,9 +20,48 @@ use std::cmp::Reverse;
 pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
     match finalists(points, at)[..] {
         [] => Err(Error::NoPoint),
-        [point] => Ok(point),
+        [point] => Ok(as_listed(points, &point)),
         ref several => Err(Error::Ambiguous(several.iter().map(Point::to_string).collect())),
     }
+}
+
+/// This point with its writer's newest record, in place of the one that counted at an earlier time.
+fn as_listed(points: &[Point], point: &Point) -> Point {
+    let listed = points.iter().find(|listed| **listed == Point { record: listed.record, ..*point });
+    *listed.unwrap_or(point)
+}
+
+/// As [`other_writers`], for a restore to the time `at`. It also names the last point up to then of each line, ended or
+/// not, that is newer than the restored one, or that would be restored if a later takeover counted differently.
+#[doc(hidden)]
+#[must_use]
+pub fn other_writers_at(points: &[Point], chosen: &Point, at: Option<Millis>) -> Vec<Point> {
+    let mut others = other_writers(points, chosen);
+    let Some(at) = at else { return others };
+    // A database is restored through a point after that time.
+    let own = if chosen.time > at { choose(points, Some(at)).ok() } else { Some(*chosen) };
+    let earlier = past::as_recorded(points, at);
+    let owner = owner_record(&earlier);
+    let mut last_points = BTreeMap::new();
+    for point in &earlier {
+        let last = last_points.entry(point.writer()).or_insert(point);
+        if point.time >= last.time {
+            *last = point;
+        }
+    }
+    let covered = last_points.values().max_by_key(|last| (last.past.takeover, last.record)).copied();
+    let is_alternative = |last: &Point, own: &Point| {
+        let was_owner = owner.is_some_and(|owner| owner.writer == last.writer());
+        let takes_over_later = Some(last) == covered && last.past.takeover > own.record.map(|record| record.number);
+        last.time > own.time || (own.record.is_some() && (was_owner || takes_over_later))
+    };
+    for (writer, last) in last_points {
+        if writer != chosen.writer() && own.is_none_or(|own| writer != own.writer() && is_alternative(last, &own)) {
+            others.retain(|other| other.writer() != writer || (other.time <= at && other.run != last.run));
+            others.push(as_listed(points, last));
+        }
+    }
+    others
 }
 
 /// The newest point of each server that backs up beside the one that wrote `chosen`. A takeover ends them all.
@@ -143,7 +184,7 @@ fn is_disputed(owner: &Record, tips: &[Point], points: &[Point]) -> bool {
 
 /// The newest point of each server up to the time `at`, without those that the owner's record rules out.
 fn eligible_tips(points: &[Point], at: Option<Millis>) -> Vec<Point> {
-    let mut candidates = Vec::from_iter(points.iter().filter(|point| at.is_none_or(|at| point.time <= at)).copied());
+    let mut candidates = at.map_or_else(|| points.to_vec(), |at| past::as_corrected(points, at));
     let Some(owner) = owner_record(&candidates) else { return tips_at(&candidates, at) };
     candidates.retain(|point| is_contender(point, &owner, at));
     let mut tips = tips_at(&candidates, at);
@@ -185,7 +226,7 @@ pub fn lines_after(points: &[Point], at: Millis) -> [Vec<Point>; 2] {
     let (manual, mut continuous): (Vec<Point>, Vec<Point>) =
         points.iter().partition(|point| point.kind == Kind::Manual);
     match choose(&continuous, Some(at)) {
-        Ok(earlier) => continuous.retain(|point| point.follows(&earlier)),
+        Ok(earlier) => continuous.retain(|point| past::leads_to(&earlier, point)),
         Err(Error::NoPoint) => {}
         Err(_) => return Default::default(),
     }

@@ -75,6 +75,31 @@ fn parse_run_marker(name: &str) -> Option<(u32, Line)> {
     Some((u32::from_str_radix(id, 16).ok()?, Line(u32::from_str_radix(line, 16).ok()?)))
 }
 
+fn parent_prefix(writer: Writer) -> String {
+    format!("{}-continues-", writer.line.marker(writer.history))
+}
+
+/// The name of the marker which says that a line began as the continuation of `parent`.
+pub(super) fn parent_marker(writer: Writer, parent: Line) -> String {
+    format!("{}{:05x}", parent_prefix(writer), parent.0)
+}
+
+/// The writer whose line this one continues.
+pub(super) fn parent(writer: Writer, markers: &BTreeSet<String>) -> Option<Writer> {
+    let line = suffixes(markers, parent_prefix(writer)).find_map(|line| u32::from_str_radix(line, 16).ok())?;
+    Some(Writer { line: Line(line), ..writer })
+}
+
+/// When a marker ended the line at this point, unless its server has reported that it still ran.
+pub(super) fn ended_at(point: &Point, markers: &BTreeSet<String>) -> Option<Millis> {
+    let mut ends = suffixes(markers, end_prefix(point)).filter_map(|time| time.parse().ok()).map(Millis);
+    ends.find(|ended_at| !markers.contains(&running_marker(point, *ended_at)))
+}
+
+fn suffixes(markers: &BTreeSet<String>, prefix: String) -> impl Iterator<Item = &str> {
+    markers.range(prefix.clone()..).map_while(move |name| name.strip_prefix(prefix.as_str()))
+}
+
 /// Gives each point its line and that line's end. `markers` are the other names in the listing.
 pub(super) fn apply_markers(points: &mut [Point], markers: &BTreeSet<String>) {
     let moved_runs = Vec::from_iter(markers.iter().filter_map(|name| parse_run_marker(name)));
@@ -90,9 +115,7 @@ pub(super) fn apply_markers(points: &mut [Point], markers: &BTreeSet<String>) {
         }
     }
     for head in heads(points) {
-        let prefix = end_prefix(&head);
-        let mut ends = markers.iter().filter_map(|name| name.strip_prefix(&prefix)?.parse().ok()).map(Millis);
-        let ended_at = ends.find(|ended_at| !markers.contains(&running_marker(&head, *ended_at)));
+        let ended_at = ended_at(&head, markers);
         for point in points.iter_mut().filter(|point| point.is_in_line_of(&head.run)) {
             point.line_ended_at = ended_at;
         }

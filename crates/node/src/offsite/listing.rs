@@ -2,6 +2,7 @@
 
 use super::branch;
 use super::line;
+use super::past;
 use super::point::Point;
 use super::record::{Reason, Record};
 use super::writer::Writer;
@@ -30,14 +31,15 @@ impl Listing {
         }
         line::apply_markers(&mut points, &markers);
         let mut records = BTreeMap::new();
-        let all = Vec::from_iter(markers.iter().filter_map(|name| Record::parse(name)));
+        let mut all = Vec::from_iter(markers.iter().filter_map(|name| Record::parse(name)));
+        all.sort();
         let takeovers = BTreeSet::from_iter(all.iter().filter(|it| it.reason == Reason::Takeover).map(|it| it.number));
-        for mut record in all {
+        for record in &mut all {
             record.next_takeover = takeovers.range(record.number + 1..).next().copied();
             record.is_cluster |= markers.contains(&line::cluster_marker(record.writer));
-            let newest = records.entry(record.writer).or_insert(record);
-            *newest = record.max(*newest);
+            records.insert(record.writer, *record);
         }
+        past::apply_markers(&mut points, &all, &markers);
         for point in &mut points {
             point.record = records.get(&point.writer()).copied();
             point.is_branched = markers.contains(&branch::marker(&point.run));

@@ -26,6 +26,7 @@ mod origin;
 mod ownership;
 mod packer;
 mod partition;
+mod past;
 mod point;
 mod record;
 mod restore;
@@ -43,7 +44,7 @@ mod writer;
 
 pub use crate::api::offsite::{OffsiteStatus, Position};
 pub use bucket::Bucket;
-pub use choice::{choose, lines_after, other_writers};
+pub use choice::{choose, lines_after, other_writers, other_writers_at};
 pub use error::Error;
 use highwater_objects::seal as cipher;
 pub use highwater_objects::seal::{Key, Sealer};
@@ -72,5 +73,6 @@ pub fn fuzz(bytes: &[u8]) {
     let listing = listing::Listing::parse(names.lines().map(|name| (name.to_owned(), 0)));
     if let Ok(chosen) = choose(&listing.points, None) {
         drop((other_writers(&listing.points, &chosen), listing.unused_markers(chosen.writer())));
+        drop(other_writers_at(&listing.points, &chosen, Some(chosen.time)));
     }
 }

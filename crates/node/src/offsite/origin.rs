@@ -56,6 +56,22 @@ pub(super) fn find_line_of_directory(
     Ok((compare(bucket, head, source)? == Writes::All).then_some(*head))
 }
 
+/// The head of the last line that was written from the server's data directory, of those whose writes it has.
+///
+/// A line that cannot be compared is passed over, because a takeover must work whatever is damaged.
+pub(super) fn find_last_own_line(
+    bucket: &Bucket,
+    listing: &Listing,
+    heads: &[Point],
+    source: &mut dyn Source,
+) -> Option<Point> {
+    let directory = source.directory()?;
+    let mut own =
+        Vec::from_iter(heads.iter().copied().filter(|head| listing.is_written_from(head.writer(), directory)));
+    own.sort_by_key(|head| head.record);
+    own.into_iter().rfind(|head| matches!(compare(bucket, head, source), Ok(Writes::All)))
+}
+
 /// The line that a single server on a new host continues although it lacks some of the owner's writes. `path` is the hash
 /// of its data directory's path.
 ///

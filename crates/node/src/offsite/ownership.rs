@@ -16,7 +16,8 @@ use super::hosts;
 use super::line;
 use super::listing::Listing;
 use super::origin::{
-    find_left_out_directory, find_left_out_line, find_line_before_upgrade, find_line_of_directory, find_stopped_line,
+    find_last_own_line, find_left_out_directory, find_left_out_line, find_line_before_upgrade, find_line_of_directory,
+    find_stopped_line,
 };
 use super::point::{Kind, Point, Run};
 use super::record::{Reason, Record};
@@ -267,6 +268,7 @@ fn record_move(
     let start = Start::new_line(listing, heads, Some(base), source);
     let record = next_record(listing, Writer { history: base.run.history, line: start.line }, reason, source);
     put_record(bucket, &record, &continued)?;
+    bucket.put_markers(POINTS, [line::parent_marker(record.writer, base.run.line)])?;
     Ok(start)
 }
 
@@ -298,6 +300,11 @@ fn take_over(
     if !is_repeated {
         replace_all(bucket, listing, writer, Reason::Takeover, source)?;
         start.needs_point = true;
+    }
+    if home.is_none()
+        && let Some(parent) = find_last_own_line(bucket, listing, heads, source)
+    {
+        bucket.put_markers(POINTS, [line::parent_marker(writer, parent.run.line)])?;
     }
     Ok(start)
 }

@@ -1,5 +1,6 @@
 //! Restore points, and how they follow each other. The names in one listing say all that this needs.
 
+use super::past::Past;
 use super::record::{Reason, Record};
 use super::writer::{Line, NUMBER_MAX, Writer, history_name};
 use crate::api::offsite::History;
@@ -73,12 +74,23 @@ pub struct Point {
     pub(super) record: Option<Record>,
     /// Whether a marker says that a clone began to write to its line during its run.
     pub(super) is_branched: bool,
+    pub(super) past: Past,
 }
 
 impl Point {
     /// A point before its manifest is written, and before a listing has shown what became of its line.
     pub(super) fn new(run: Run, number: u64, time: Millis, kind: Kind) -> Self {
-        Self { run, number, time, kind, bytes: 0, line_ended_at: None, record: None, is_branched: false }
+        Self {
+            run,
+            number,
+            time,
+            kind,
+            bytes: 0,
+            line_ended_at: None,
+            record: None,
+            is_branched: false,
+            past: Past::default(),
+        }
     }
 
     pub(super) fn writer(&self) -> Writer {

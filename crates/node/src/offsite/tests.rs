@@ -494,3 +494,48 @@ fn stop_marker_expires_with_its_point() {
     assert_eq!(line::stop_marker(&head, 0xb1), names[3]);
     assert_eq!(listing.unused_markers(head.writer()), [names[1]]);
 }
+
+/// A container is rolled back as a second writer, is deployed again, and takes over. Staging writes the line `ccccc`.
+#[test]
+fn takeover_covers_the_earlier_lines_of_its_server() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-7.txt").lines());
+    let points = listing_of(&names).points;
+    for (at_ms, expected) in
+        [(15_000, "11111111-1"), (25_000, "aaaaa001-2"), (30_500, "aaaaa001-2"), (45_000, "bbbbb002-6")]
+    {
+        assert_eq!(choose(&points, Some(Millis(at_ms))).unwrap().id(), expected, "at {at_ms}");
+    }
+    let [later, _] = lines_after(&points, Millis(25_000));
+    assert_eq!(Vec::from_iter(later.iter().map(Point::id)), ["bbbbb001-5", "bbbbb002-6"]);
+    assert_eq!(line::parent_marker(later[0].writer(), writer::Line(0xaaaaa)), names[11]);
+    for restored in [points[1], later[0]] {
+        let others = other_writers_at(&points, &restored, Some(Millis(25_000)));
+        assert_eq!(Vec::from_iter(others.iter().map(Point::id)), ["11111111-1", "ccccc001-3"]);
+    }
+}
+
+/// A restored server replaces the original, which later takes the backup over.
+#[test]
+fn takeover_does_not_cover_the_time_its_server_was_down() {
+    let names = [
+        "owner-1-0-0000000000000000-00000-1000-first-00000000000000a1",
+        "0-0000000000000000-0-1000-11111111-1-10000-complete",
+        "line-0-0000000000000000-00000-ended-1-20000",
+        "owner-2-1-0000000000000001-00000-20000-restore-00000000000000a2",
+        "1-0000000000000001-0-20000-22222222-1-21000-complete",
+        "line-1-0000000000000001-00000-ended-1-40000",
+        "owner-3-0-0000000000000000-00000-40000-takeover-00000000000000a1",
+        "0-0000000000000000-2-40000-33333333-3-41000-complete",
+    ];
+    let at = Some(Millis(25_000));
+    for (evidence, expected, other) in [
+        ("0-0000000000000000-1-30000-44444444-2-31000-complete", "22222222-1", "11111111-1"),
+        ("0-0000000000000000-0-1000-11111111-2-31000-complete", "11111111-1", "22222222-1"),
+        ("line-0-0000000000000000-00000-ended-1-20000-running", "11111111-1", "22222222-1"),
+    ] {
+        let points = listing_of(&[&names[..], &[evidence]].concat()).points;
+        let chosen = choose(&points, at).unwrap();
+        assert_eq!(chosen.id(), expected, "{evidence}");
+        assert_eq!(Vec::from_iter(other_writers_at(&points, &chosen, at).iter().map(Point::id)), [other], "{evidence}");
+    }
+}

@@ -67,7 +67,7 @@ pub(super) fn restore(
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(&root))?;
     let name = format!("{directory}/{member}");
     let rebuild = Rebuild { name: &name, file, scratch: scratch.path(), arguments };
-    let Rebuilt { commit, contents, lacking, .. } = if has_files {
+    let Rebuilt { source, commit, contents, lacking, .. } = if has_files {
         rebuild.at_end_of(Source::open(&arguments.backup, &arguments.point, arguments.except_damaged)?)?
     } else {
         rebuild.run()?
@@ -78,5 +78,5 @@ pub(super) fn restore(
     } else if !arguments.json {
         println!("{} holds commit {commit} of {name}", rebuild.file.display());
     }
-    Ok((json!({ "path": rebuild.file, "commit": commit }), lacking))
+    Ok((json!({ "path": rebuild.file, "commit": commit, "other_writers": source.other_writers() }), lacking))
 }

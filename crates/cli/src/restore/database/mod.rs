@@ -127,8 +127,10 @@ impl Rebuild<'_> {
             replayed = self.replay(&found.temporary, RestoreMode::At(at)).0;
         }
         let commit = replayed.map_err(exit::of)?;
-        if let Some(chosen) = found.source.point() {
-            offsite::line_changes::report(&bucket, &bucket.points().map_err(offsite::failure)?, &chosen, &point.key);
+        if let Source::Bucket(selected) = &mut found.source {
+            let points = bucket.points().map_err(offsite::failure)?;
+            (selected.line_changes, selected.other_writers) =
+                offsite::line_changes::report(&bucket, &points, &selected.point, point);
         }
         let contents = self.describe(&found.temporary);
         Ok(Some(Rebuilt { source: found.source, commit, contents, as_of: Some(at), lacking: Vec::new() }))

@@ -51,7 +51,7 @@ pub(super) fn run(name: &str, arguments: &RestoreArguments) -> Result<()> {
         let contents = source.reader().describe();
         let identity = blake3::hash(format!("{} {account} {name}", contents.cluster_id).as_bytes());
         let origin = format!("restore-{}-{:.32}", contents.began_ms, identity.to_hex().as_str());
-        lacking.extend(copy(&queue, &original, (into, origin), arguments)?);
+        lacking.extend(copy(&source, &queue, &original, (into, origin), arguments)?);
     }
     item::report(lacking)
 }
@@ -83,6 +83,7 @@ fn write(queue: &RestoredQueue, out: &mut dyn Write) -> Result<()> {
 
 /// Sends all but the dead letters to another queue. Returns what that lacks.
 fn copy(
+    source: &Source,
     queue: &RestoredQueue,
     original: &Original,
     (into, origin): (&str, String),
@@ -119,6 +120,7 @@ fn copy(
             "attempts_reset": attempts_reset,
             "schedules_not_started": schedules,
             "settings_not_restored": differences,
+            "other_writers": source.other_writers(),
         }))?;
     } else {
         println!("{sent} messages sent to {into}; an earlier run had sent {duplicates}");

@@ -42,10 +42,9 @@ impl Rounds {
             listing = self.bucket.listing()?;
         }
         let is_listed = |own: Point| {
-            listing
-                .points
-                .iter()
-                .any(|point| Point { record: own.record, is_branched: own.is_branched, ..*point } == own)
+            listing.points.iter().any(|point| {
+                Point { record: own.record, is_branched: own.is_branched, past: own.past, ..*point } == own
+            })
         };
         self.is_manifest_lost |= self.point.is_some_and(|own| !is_listed(own));
         self.is_shared = choice::is_shared(&listing, self.run.writer());

@@ -1,9 +1,69 @@
 //! A takeover or a restore changes the owner.
 
-use super::{assert_restores_beside, deploy, restore, staging_for, wait_until_shared, with_complete_copy};
+use super::{
+    assert_restores_beside, deploy, restore, staging_for, wait_until_shared, with_complete_copy, with_older_copy,
+};
 use crate::fixture::{folder, highwater, text};
 use crate::offsite::{Bucket, append_and_wait};
 use crate::pds::base;
+use std::fs;
+use std::time::SystemTime;
+
+/// A restore to `time` returns `expected`, and names the point that has `other`, in text and in JSON.
+fn assert_restores_at(bucket: &Bucket, time: SystemTime, [expected, other]: [&str; 2]) {
+    let restore_with = |name: &str, flags: &[&str]| {
+        let file = bucket.folder.with_file_name(name);
+        let output = bucket.run(&["restore", "--stream", "notes/one", "--to", text(&file)], flags);
+        (output, fs::read_to_string(file).unwrap_or_default())
+    };
+    let (output, notes) = restore_with("earlier", &["--at", &humantime::format_rfc3339_millis(time).to_string()]);
+    let warning = output.stderr.clone();
+    assert_eq!(notes, expected, "{warning}");
+    let printed = output.json();
+    let point = printed["other_writers"][0].as_str().expect("another writer");
+    assert!(warning.contains("also backed up here before --at") && warning.contains(point), "{warning}");
+    assert_eq!(restore_with("other", &["--point", point]).1, other);
+}
+
+/// Regression: `--at` silently returned the data that had been rolled back.
+#[test]
+fn takeover_covers_the_time_before_a_deploy() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [_replaced, mut server] = with_older_copy(&bucket);
+    server.restart();
+    append_and_wait(&base(&server), "new");
+    let time = SystemTime::now();
+    server.terminate();
+    deploy(&mut server);
+    highwater(["backup", "take-over", "--url", &base(&server)]).ok();
+    assert_restores_at(&bucket, time, ["old new", "old real"]);
+}
+
+/// Regression: `--at` silently returned the last point before the outage.
+#[test]
+fn takeover_covers_a_restore_only_if_its_server_ran() {
+    for (is_down, notes) in [(true, ["old new", "old "]), (false, ["old ", "old new"])] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let mut original = bucket.server(folder.path(), "100ms");
+        append_and_wait(&base(&original), "old ");
+        if is_down {
+            original.kill();
+        }
+        let mut restored = staging_for(&original, &bucket);
+        bucket.run(&["restore", "--data", text(&restored.data)], &[]).ok();
+        restored.restart();
+        append_and_wait(&base(&restored), "new");
+        let time = SystemTime::now();
+        restored.terminate();
+        if is_down {
+            original.restart();
+        }
+        highwater(["backup", "take-over", "--url", &base(&original)]).ok();
+        assert_restores_at(&bucket, time, notes);
+    }
+}
 
 #[test]
 fn takeover_outlasts_the_deploys_of_both_servers() {

@@ -72,6 +72,13 @@ impl Plan {
                 actions.insert(name.clone(), action);
             }
         }
+        // A new journal or segment belongs to the later version of its neighbor. An upload elsewhere may have a row.
+        if matches!(origin, Origin::Torn { .. }) {
+            let reverted = actions.iter().filter(|(_, action)| **action == Action::SetAside);
+            let folders = BTreeSet::from_iter(reverted.map(|(name, _)| name.parent()));
+            let neighbors = survey.unconfirmed_extras.iter().filter(|name| folders.contains(&name.parent()));
+            actions.extend(neighbors.map(|name| (name.clone(), Action::SetAside)));
+        }
         // A folder gets its mode and its time back after its entries have changed.
         let changed = actions.iter().filter(|(_, action)| matches!(action, Action::Restore | Action::SetAside));
         for folder in BTreeSet::from_iter(changed.filter_map(|(name, _)| name.parent())) {
@@ -134,7 +141,10 @@ impl Plan {
             let mut outermost = Vec::from_iter(&moved);
             outermost.retain(|name| !name.ancestors().skip(1).any(|above| moved.contains(&above)));
             // The files that may be torn go last, so that the start after an interruption decides the same.
-            outermost.sort_by_key(|name| self.survey.findings[name] != Finding::Later);
+            outermost.sort_by_cached_key(|name| {
+                let finding = self.survey.findings[name];
+                (self.survey.torn_extras.contains(name), finding != Finding::Extra, finding != Finding::Later)
+            });
             for name in outermost {
                 let mirror =
                     Some(name.with_suffix(CAPTURE_SUFFIX)).filter(|it| disk.ignores(it) && disk.path(it).is_dir());
@@ -223,6 +233,8 @@ impl Plan {
             Some(Action::Upload | Action::RecordDeletion) => false,
             // Another machine may have had later contents.
             Some(Action::Keep) if matches!(origin, Origin::Own | Origin::Adopted) => false,
+            // The other files of a store that the disk has kept.
+            Some(Action::Keep | Action::RestoreAttributes) if self.survey.pending_store.is_some() => false,
             _ if disk.ignores(name) => catalog.torn.contains(name),
             _ => !self.survey.scan.unreadable.contains(name),
         };

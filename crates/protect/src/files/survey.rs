@@ -1,6 +1,6 @@
 //! Compares a directory with its catalog, for a start and for `db verify`.
 
-use super::catalog::Catalog;
+use super::catalog::{Catalog, Obstacle};
 use super::entry::{CHUNK_BYTES_MAX, Content, Kind, Pinned as _, Stat, hash, ranges};
 use super::local::disk::{Disk, Scan};
 use super::local::index::Index;
@@ -16,12 +16,17 @@ use highwater_sqlite::capture::{Event, Options};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+#[derive(Default)]
 pub(crate) struct Survey {
     pub scan: Scan,
     /// It leaves out what is excluded or cannot be read.
     pub findings: BTreeMap<Name, Finding>,
     /// The extra files that a crash may have torn. A later file may name one, and a deleted one may be its only source.
     pub torn_extras: Vec<Name>,
+    /// The extra files from the last moments before a crash, which no gate has confirmed.
+    pub unconfirmed_extras: Vec<Name>,
+    /// A pending file that the program updates in place. The stored state is then none to go back to.
+    pub pending_store: Option<Name>,
 }
 
 impl Survey {
@@ -62,7 +67,7 @@ impl Survey {
                 findings.insert(name.clone(), Finding::Missing);
             }
         }
-        Ok(Self { scan, findings, torn_extras: Vec::new() })
+        Ok(Self { scan, findings, ..Self::default() })
     }
 
     /// Marks the missing paths that the last run has seen go.
@@ -76,9 +81,16 @@ impl Survey {
 
     /// After a crash, marks the differing paths that show no sign of it, and notes the extra files that do.
     pub fn find_tears(&mut self, crash: Crash, disk: &Disk, store: &Store, catalog: &Catalog) -> Result<()> {
+        self.pending_store = catalog.pending.iter().find(|name| self.is_changed_store(name, disk, catalog)).cloned();
         for (name, finding) in &mut self.findings {
             let Some(stat) = self.scan.paths.get(name) else { continue };
-            if *finding == Finding::OtherContents {
+            if *finding == Finding::OtherContents && self.pending_store.is_some() {
+                // Only a file that was not written since it was stored can return without mixing two states.
+                let was_written = stat.attributes.modified_ns != catalog.entries[name].attributes.modified_ns;
+                if was_written || catalog.pending.contains(name) {
+                    *finding = Finding::Later;
+                }
+            } else if *finding == Finding::OtherContents {
                 *finding = examine(crash, disk, store, catalog, name, stat)?;
             } else if *finding == Finding::OtherAttributes && stat.kind != Kind::Directory && crash.was_synced(stat) {
                 *finding = Finding::Later;
@@ -86,16 +98,30 @@ impl Survey {
             let is_exposed = !crash.was_synced(stat) && stat.stamp.changed_ms() <= crash.until_ms;
             // The first cut reports a file that cannot be read.
             let is_torn = || may_be_cut_short(stat.stamp.bytes) || has_zeros_from(disk, name, 0).unwrap_or(true);
-            if *finding == Finding::Extra && stat.kind == Kind::File && is_exposed && is_torn() {
-                self.torn_extras.push(name.clone());
+            if *finding == Finding::Extra && stat.kind == Kind::File && is_exposed {
+                let was_awaited = !catalog.pending.contains(name) && stat.stamp.bytes <= crash.wait_bytes;
+                self.torn_extras.extend(is_torn().then(|| name.clone()));
+                self.unconfirmed_extras.extend(was_awaited.then(|| name.clone()));
             }
         }
         Ok(())
     }
 
+    /// For a pending path. An upload only grows, and a file that has lost its end is no better than the stored one.
+    fn is_changed_store(&self, name: &Name, disk: &Disk, catalog: &Catalog) -> bool {
+        let Some(stat) = self.scan.paths.get(name).filter(|stat| stat.kind == Kind::File) else { return false };
+        match (self.findings.get(name), catalog.entries.get(name)) {
+            (Some(Finding::OtherContents), Some(stored)) => {
+                stat.stamp.bytes >= stored.content.bytes() && !disk.extends(name, stat, &stored.content)
+            }
+            (Some(Finding::Extra), _) => catalog.obstacle(name) == Obstacle::Program,
+            _ => false,
+        }
+    }
+
     /// Decides for all paths together whether a crash has left them usable.
     pub fn refine_origin(&self, origin: Origin) -> Origin {
-        let Origin::Crashed { until_ms } = origin else { return origin };
+        let (Origin::Crashed { until_ms }, None) = (origin, &self.pending_store) else { return origin };
         let reverts_a_file = self.findings.keys().any(|name| match self.action(name, origin) {
             Action::SetAside => true,
             // A write that the crash has lost whole leaves only its modification time.

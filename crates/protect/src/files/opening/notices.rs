@@ -55,7 +55,7 @@ impl Opening {
             }
             _ => {}
         }
-        if let Some(names) = list(&plan.survey.torn_extras) {
+        if let Some(names) = list(plan.with(Action::Upload).filter(|name| plan.survey.torn_extras.contains(name))) {
             log!("warning: these new files are kept, but a crash of the machine may have torn them: {names}");
         }
         let mut changed = Vec::from_iter(plan.with(Action::Upload));
@@ -71,6 +71,14 @@ impl Opening {
                 counted(deleted, "stored path")
             );
             return;
+        }
+        let later = plan.with(Action::Upload).filter(|name| plan.survey.findings.get(name) == Some(&Finding::Later));
+        if let Some((store, names)) = plan.survey.pending_store.as_ref().zip(list(later)) {
+            log!(
+                "warning: {store} was pending when the machine stopped, so the program recovers from this disk's files, \
+                 which a crash may have torn: {names}. `highwater db restore {url} earlier/ --at {before}{key}` gives the \
+                 stored ones"
+            );
         }
         if let (Origin::Crashed { .. }, Some(names)) = (self.origin, list(plan.with(Action::RecordDeletion))) {
             log!(

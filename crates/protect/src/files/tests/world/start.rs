@@ -97,12 +97,19 @@ impl World {
                 let is_new_and_empty =
                     |name, state: &State| !stored.contains_key(name) && *state == State::File(Vec::new());
                 if disk.iter().any(|(name, state)| state != expected(name) || is_new_and_empty(name, state)) {
+                    let reverted = disk.iter().filter(|(name, state)| stored.get(name).is_some_and(|it| it != *state));
+                    let folders = BTreeSet::from_iter(reverted.map(|(name, _)| name.parent()));
+                    whole.retain(|name, state| !(self.is_awaited(name, state) && folders.contains(&name.parent())));
                     whole.extend(stored);
                 }
                 keeps_rows && tree == whole
             }
         };
         self.require(holds, Violation::MixedStart);
+    }
+
+    fn is_awaited(&self, name: &Name, state: &State) -> bool {
+        matches!(state, State::File(_)) && !self.stored.pending.contains(name)
     }
 
     /// The tree on which the program runs, and whether its database keeps the commits that were not sent.
@@ -124,8 +131,16 @@ impl World {
         }
         let paths = disk.iter().map(|(name, state)| (name.clone(), stat(state))).collect();
         let mut torn_extras = Vec::from_iter(disk.keys().filter(|name| !stored.contains_key(name)).cloned());
+        let unconfirmed_extras =
+            torn_extras.iter().filter(|name| self.is_awaited(name, &disk[name])).cloned().collect();
         torn_extras.retain(|name| matches!(&disk[name], State::File(bytes) if may_be_cut_short(bytes.len() as u64)));
-        let mut survey = Survey { scan: Scan { paths, ..Scan::default() }, findings, torn_extras };
+        let mut survey = Survey {
+            scan: Scan { paths, ..Scan::default() },
+            findings,
+            torn_extras,
+            unconfirmed_extras,
+            pending_store: None,
+        };
         let origin = origin(&self.stored, last.as_ref());
         survey.find_deleted(&Journal::decode(&self.starts.lines));
         let plan = Plan::new(survey, origin, &BTreeSet::new());

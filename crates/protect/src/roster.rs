@@ -8,7 +8,7 @@ use crate::ownership::Ownership;
 use crate::record::{self, FILES};
 use highwater_base::Lock as _;
 use highwater_disk::OsDisk;
-use highwater_sqlite::capture::{Findings, WriterRecord, mirror_of};
+use highwater_sqlite::capture::{DirectoryAccess, Findings, WriterRecord, mirror_of};
 use highwater_sqlite::snapshot;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,6 +22,7 @@ pub(crate) struct Roster {
     registry: Arc<Registry>,
     /// The members that this run answers for. A lost one is not among them, so its name stays in the record.
     recorded: BTreeSet<String>,
+    access: Option<DirectoryAccess>,
     /// `None` until the first turn, which finds a rollback that has begun during the start.
     read_at: Option<Instant>,
     /// The last record that was read whole.
@@ -30,14 +31,14 @@ pub(crate) struct Roster {
 
 impl Roster {
     pub fn new(ownership: Arc<Ownership>, registry: Arc<Registry>, recorded: BTreeSet<String>) -> Self {
-        Self { ownership, registry, recorded, read_at: None, intact: None }
+        Self { ownership, registry, recorded, access: None, read_at: None, intact: None }
     }
 
     pub fn is_read_due(&self) -> bool {
         self.read_at.is_none_or(|at| at.elapsed() >= READ_INTERVAL)
     }
 
-    /// Without `must_read`, it makes a request only if the members have changed.
+    /// Without `must_read`, it makes a request only if the members or the directory's mode have changed.
     pub fn update(&mut self, files: Option<&Running>, must_read: bool) {
         let mut databases = self.registry.databases.locked().clone();
         databases.retain(|it| it.name.is_in_directory() && it.capture.acknowledged_commit() > 0);
@@ -45,13 +46,16 @@ impl Roster {
         if files.is_some_and(|files| files.barrier().writer.get().is_some()) {
             members.insert(FILES.to_owned());
         }
-        if members == self.recorded && !must_read {
+        let root = files.map(|files| &files.barrier().disk.root).filter(|root| root.exists());
+        let access = root.map_or(self.access, |root| DirectoryAccess::of(root));
+        if members == self.recorded && access == self.access && !must_read {
             return;
         }
         let updated = self.ownership.update_record(Duration::ZERO, |record| {
             // Without a host, the record has been deleted together with its directory.
             if record.host.is_some() {
                 record.members = &(&record.members | &(&members - &self.recorded)) - &(&self.recorded - &members);
+                record.access = access;
             }
         });
         match updated.and_then(|record| self.repair(record, &members)) {
@@ -61,6 +65,7 @@ impl Roster {
             Ok(record) => self.follow(&record, files),
         }
         self.recorded = members;
+        self.access = access;
         self.read_at = Some(Instant::now());
     }
 

@@ -191,6 +191,11 @@ impl DirectoryStart<'_> {
             let mut databases = start.databases();
             databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
             opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect(), &absent)?;
+            // A restored database may have done this already.
+            let is_new = start.launcher.setup.new_directories.locked().remove(&directory.root);
+            if is_new && let Some(Err(error)) = record.access.map(|access| access.apply(&directory.root)) {
+                log!("warning: {} does not get its owner and mode back: {error}", directory.root.display());
+            }
         } else if is_listed {
             Remembered::forget(&directory.root, &start.config.options)?;
         }

@@ -80,7 +80,8 @@ fn new_database_whose_first_commit_was_cut_short_starts_empty() {
         place
             .sql(&format!("URL new/{name} --timeout-s 2 --must-exist"), "new/a.db", CREATE)
             .fails(3, &["--must-exist"]);
-        place.sql(&format!("URL new/{name} --timeout-s 3"), "new/a.db", CREATE).fails(0, &["starts empty"]);
+        let start = place.sql(&format!("URL new/{name} --timeout-s 3"), "new/a.db", CREATE);
+        assert_eq!(start.fails(0, &["starts empty"]).contains("its first upload never finished"), name.is_empty());
         assert_eq!(place.restored(stream), "1");
     }
 }

@@ -70,6 +70,25 @@ pub(crate) struct Access {
     pub is_rollback: bool,
 }
 
+/// The mode and the owner of a directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DirectoryAccess(Access);
+
+impl DirectoryAccess {
+    /// `None` if a start would create the same, or if the directory is gone.
+    #[must_use]
+    pub fn of(directory: &Path) -> Option<Self> {
+        Access::at(directory).filter(|access| *access != Access::own(DEFAULT_DIRECTORY_MODE)).map(Self)
+    }
+
+    /// Gives them to a directory that a start has created.
+    /// # Errors
+    /// This user may not.
+    pub fn apply(self, directory: &Path) -> io::Result<()> {
+        self.0.apply_to_directory(directory)
+    }
+}
+
 /// One line of the stream.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {

@@ -40,7 +40,9 @@ pub use crate::remote::handover::copies::host_name;
 pub use crate::remote::replicator::pacer::Pacer;
 pub use crate::remote::replicator::retry::Deadline;
 pub use crate::sys::words::counted;
-pub use access::{Original, copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore};
+pub use access::{
+    DirectoryAccess, Original, copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore,
+};
 pub use advice::{describe_stop, key_flag, quoted};
 pub use catalog_stream::CatalogStream;
 pub use decide::{evidence, hold, locks, machine};

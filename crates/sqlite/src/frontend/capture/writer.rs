@@ -1,6 +1,7 @@
 //! What a URL records of its writer: the host, the deployment, a directory's members, and unfinished operations
 //! (`docs/formats/capture.md`).
 
+use super::access::DirectoryAccess;
 use super::context::{CaptureError, Options};
 use super::lines::LineStream;
 use super::stream_end::StreamEnd;
@@ -55,6 +56,9 @@ pub struct WriterRecord {
     /// The members that were uploaded again after a loss. Each has existed before its stream's first commit.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub lost_history: BTreeSet<String>,
+    /// The directory's own mode and owner, if its files are protected. Their catalog has no entry for it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<DirectoryAccess>,
 }
 
 /// A rollback of a directory that has fenced its program.
@@ -186,6 +190,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-lost-history.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(Vec::from_iter(&record.lost_history), ["app.db"]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_the_directorys_mode_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-access.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert!(record.access.is_some());
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

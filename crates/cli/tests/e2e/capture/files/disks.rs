@@ -165,3 +165,51 @@ fn a_new_lock_file_does_not_cut_a_large_upload_short_after_a_crash() {
     place.run("protect URL data/ --files --files-wait 10KiB -- true").ok();
     assert!(fs::read(place.path("data/upload")).unwrap() == upload);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_new_journal_goes_with_the_file_that_a_crash_takes_back() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/store/table", "one");
+    let gated = place.gated("URL data/ --files");
+    confirm(&gated);
+    drop(gated);
+    for name in ["store/table", "store/table.wal", "uploads/photo"] {
+        write(&place, &format!("data/{name}"), "two");
+    }
+    reboot(&place);
+    assert_eq!(place.run("protect URL data/ -- sh -c 'cat data/store/* data/uploads/*'").ok(), "onetwo");
+    assert_eq!(lost(&place, "data", "store/table.wal"), ["two"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_crash_keeps_a_store_that_was_pending_and_repairs_a_file_that_was_not_written_since() {
+    let place = Place::new(Kind::Folder);
+    for name in ["table", "index", "page"] {
+        write(&place, &format!("data/{name}"), "one");
+    }
+    let program = "import mmap, os, time; table = mmap.mmap(os.open('data/table', os.O_RDWR), 0); time.sleep(1000)";
+    let mut gated = super::busy::run_python(&place, "", program);
+    gated.capture.wait_for("files_mapped");
+    write(&place, "data/later", "Its cut follows the mark.");
+    confirm(&gated);
+    drop(gated);
+    let stored_time = place.path("data/page").metadata().unwrap().modified().unwrap();
+    for (name, contents) in [("table", "two"), ("index", "2"), ("page", ""), ("lock", "")] {
+        write(&place, &format!("data/{name}"), contents);
+    }
+    fs::File::open(place.path("data/page")).unwrap().set_modified(stored_time).unwrap();
+    reboot(&place);
+    let start = place.run("protect URL data/ -- cat data/table data/index data/page");
+    assert_eq!(start.ok(), "two2one");
+    start.fails(0, &["table was pending"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_new_directory_without_a_database_gets_its_mode_back() {
+    let place = Place::new(Kind::Folder);
+    place.run("protect URL data/ --files -- sh -c 'chmod 700 data; touch data/table'").ok();
+    assert_eq!(place.run("protect URL new/ -- stat -c %a new").ok(), "700\n");
+}

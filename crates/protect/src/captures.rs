@@ -8,6 +8,7 @@ use crate::member::{Database, Launcher, Registry};
 use crate::ownership::Ownership;
 use crate::roster::Roster;
 use crate::start::Ready;
+use crate::successors;
 use crate::tree::files::OsFiles;
 use crate::verdict;
 use highwater_base::Lock as _;
@@ -201,6 +202,10 @@ impl Captures {
             drop(self.record_renames(Duration::ZERO));
             std::thread::sleep(Duration::from_millis(TICK_MS));
         }
+    }
+
+    pub fn record_successors(&self) {
+        successors::record_all(&self.registry);
     }
 
     pub fn record_renames(&self, timeout: Duration) -> Result<()> {

@@ -3,6 +3,7 @@
 use crate::arrival;
 use crate::driver::Host;
 use crate::error::{Error, Result};
+use crate::finishing::SharedTimeout;
 use crate::inventory::DirectoryRecord;
 use crate::leftovers::{Leftovers, is_surrounded_by_changes};
 use crate::names::stream_url;
@@ -10,6 +11,7 @@ use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
 use crate::rotation::Rotations;
+use crate::successors;
 use crate::tree::classify::{has_no_place_for_folder, has_stream, is_database};
 use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
@@ -138,6 +140,8 @@ pub(crate) struct Registry {
     pub databases: Mutex<Vec<Arc<Database>>>,
     /// Held during a report to the server, so that none follows the close of one of its databases.
     pub reporting: Mutex<()>,
+    /// Held while successors are recorded, so that no record overwrites the state of a successor's own capture.
+    pub recording: Mutex<()>,
     /// Set before the first start, if the directory's files are protected.
     pub files: OnceLock<Arc<dyn FileGuard>>,
     /// The databases that have left since the last cut.
@@ -147,6 +151,13 @@ pub(crate) struct Registry {
     pub rotations: Rotations,
     /// Why the directory as a whole is not protected.
     pub whole_condition: Mutex<Option<Condition>>,
+}
+
+impl Registry {
+    fn remove(&self, database: &Arc<Database>) {
+        let _recording = self.recording.locked();
+        self.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
+    }
 }
 
 /// One name's view of the [`Rotations`].
@@ -176,8 +187,9 @@ pub(crate) struct Launcher {
     /// The new databases that wait for one more examination.
     pub deferred: BTreeSet<PathBuf>,
     pub left_alone: Vec<String>,
-    /// When the last removal ended. Those that follow at once share its pause.
+    /// When the last removal ended.
     pub paused_at: Option<Instant>,
+    pub batch_timeout: SharedTimeout,
     pub leftovers: Leftovers,
 }
 
@@ -241,24 +253,6 @@ impl Launcher {
         old_names
     }
 
-    /// Records where the file that has replaced a member has come from. The member's end records the replacement, and may
-    /// then wait for the network. A start after a kill must find both halves of that rename, or neither.
-    fn record_old_names(&self, name: &Named) {
-        if !name.file.exists() || self.registry.files.get().is_some() {
-            return;
-        }
-        let mut old_names = self.old_names_of(name);
-        let members = self.registry.databases.locked().clone();
-        for other in members.iter().filter(|it| it.name.is_in_directory() && it.name.file != name.file) {
-            if other.capture.current_path().as_ref() == Some(&name.file)
-                && let Some(departure) = other.capture.departure()
-            {
-                old_names.insert(other.name.relative.clone(), departure.end);
-            }
-        }
-        DirectoryRecord::add_old_names(&name.file, old_names);
-    }
-
     fn record_departure(&self, database: &Database) {
         let (Named { url, file, .. }, commit) = (&database.name, database.capture.acknowledged_commit());
         self.registry.departed.locked().push(file.clone());
@@ -267,6 +261,11 @@ impl Launcher {
                 format!("highwater db restore {} restored.db --commit {commit}{}", quoted(url), key_flag(url));
             log!("{} was deleted or renamed. Within the retention window, `{command}` restores it", file.display());
         }
+    }
+
+    /// Whether a removal has just ended. The next one shares its pause, its timeout and its record of the successors.
+    fn is_in_batch(&self) -> bool {
+        self.paused_at.is_some_and(|at| at.elapsed() < REMOVAL_PAUSE)
     }
 
     /// Whether its capture can end while the program goes on.
@@ -281,7 +280,7 @@ impl Launcher {
         if !has_successor && !capture.has_left() {
             return false;
         }
-        if self.paused_at.is_none_or(|at| at.elapsed() >= REMOVAL_PAUSE) {
+        if !self.is_in_batch() {
             std::thread::sleep(REMOVAL_PAUSE);
         }
         // Any connection is then to the new database.
@@ -367,14 +366,18 @@ impl Host for Launcher {
         let _reporting = self.registry.reporting.locked();
         // Before the end of its capture, which changes the folder too.
         let is_busy = is_surrounded_by_changes(&database.name.file);
-        self.record_old_names(&database.name);
-        if let Some(folder) = database.capture.finish_leaving_folder() {
+        if !self.is_in_batch() {
+            successors::record_all(&self.registry);
+            self.batch_timeout = SharedTimeout::new(self.options.timeout);
+        }
+        let finish = || self.batch_timeout.run(|limit| database.capture.finish_leaving_folder(limit), Option::is_none);
+        if let Some(folder) = successors::record_during(&self.registry, database, finish) {
             self.leftovers.add(&database.name.file, folder);
         }
         if !is_busy {
             self.leftovers.remove_now(&database.name.file);
         }
-        self.registry.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
+        self.registry.remove(database);
         self.paused_at = Some(Instant::now());
         if let Some((directory, path)) = self.directory.as_ref().zip(database.capture.current_path())
             && let Ok(new) = directory.name(&path)

@@ -65,7 +65,8 @@ impl Bypass {
         if action != Action::Pass {
             return action;
         }
-        self.record_successors();
+        // A response may confirm rows of a database that the driver has yet to find under an old name.
+        self.captures.record_successors();
         if let Some(files) = &self.captures.files {
             files.sync_deletions();
         }
@@ -93,13 +94,6 @@ impl Bypass {
             Standing::InDoubt
         } else {
             Standing::Running
-        }
-    }
-
-    /// A response may confirm rows of a database that the driver has yet to find under an old name.
-    fn record_successors(&self) {
-        for database in self.captures.list().iter().filter(|database| database.is_departing()) {
-            database.capture.record_successor();
         }
     }
 

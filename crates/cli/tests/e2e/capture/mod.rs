@@ -38,6 +38,8 @@ mod running;
 mod site;
 mod starts;
 mod stress;
+#[cfg(target_os = "linux")]
+mod successors;
 mod threads;
 #[cfg(target_os = "linux")]
 mod vacated;

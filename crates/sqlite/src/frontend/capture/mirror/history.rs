@@ -85,12 +85,6 @@ fn read(context: &Context, name: &str) -> Vec<u8> {
     read().unwrap_or_default()
 }
 
-/// The checksums of the commits from `lsn` on, as far as they are known.
-pub(crate) fn checksums_from(context: &Context, lsn: u64) -> impl Iterator<Item = u64> {
-    let entries = [PREVIOUS, CURRENT].into_iter().flat_map(|name| decode(&read(context, name)).0);
-    entries.filter(move |entry| entry.lsn >= lsn).map(|entry| entry.checksum)
-}
-
 /// Appends entries.
 pub(crate) struct History {
     file: Arc<dyn File>,

@@ -108,6 +108,9 @@ impl Capture {
         let folder_lock = context.lock().map_err(|error| context.naming_file(error))?;
         if context.mirror.folder.exists() {
             succession::discard_mirror(&context)?;
+        } else if let Some(predecessor) = &predecessor {
+            // The worker waits for a pause in the file's writes before it records this, and reports a failure.
+            drop(succession::record(&context, predecessor, context.file_in_place(), None));
         }
         // Otherwise a start would take it for a missing file, and bring the old rows back.
         let is_blank = predecessor.as_ref().is_some_and(|it| it.has_moved) && context.is_source_empty();

@@ -4,7 +4,6 @@ use super::handle::Capture;
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::folder::UnusedFolder;
 use crate::frontend::capture::mirror::Mirror;
-use crate::frontend::capture::mirror::history;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
@@ -12,12 +11,10 @@ use crate::frontend::capture::source::Ending;
 use crate::sys::guard::lock;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
-const SUCCESSOR_POLL: Duration = Duration::from_millis(250);
 
 impl Capture {
     /// Whether the file has been a database during this run.
@@ -96,13 +93,15 @@ impl Capture {
         self.context.predecessor().is_some_and(|predecessor| predecessor.has_moved)
     }
 
-    /// Whether no connection is left that opened the file under this name.
+    /// Whether no connection is left to the database that had this name.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         let Some(source) = self.shared.source() else { return true };
-        let was_closed = source.ending() == Some(Ending::Left { was_open: false });
-        // A connection to a file that was renamed while it was closed has opened the new name.
-        if was_closed && !source.database.is_deleted() {
+        let ending = source.ending();
+        let was_closed = ending == Some(Ending::Left { was_open: false });
+        let is_successor = ending == Some(Ending::Overwritten { was_open: false }) && !self.has_moved();
+        // A connection to a file that was renamed or overwritten while it was closed has opened what came of it.
+        if is_successor || (was_closed && !source.database.is_deleted()) {
             return true;
         }
         // A file that is only stored may be open for other reasons. So may a new one that SQLite has closed, as after
@@ -122,15 +121,16 @@ impl Capture {
     /// # Errors
     /// None at present.
     pub fn finish_deleted(&self) -> Result<()> {
-        if let Some(folder) = self.finish_leaving_folder() {
+        if let Some(folder) = self.finish_leaving_folder(self.context.options.timeout) {
             folder.remove();
         }
         Ok(())
     }
 
-    /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory.
+    /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory, and the limit on the
+    /// time without progress.
     #[must_use]
-    pub fn finish_leaving_folder(&self) -> Option<UnusedFolder> {
+    pub fn finish_leaving_folder(&self, timeout: Duration) -> Option<UnusedFolder> {
         // The file has every commit of a mirror that is rebuilt from it.
         let is_rebuilt = self.shared.has_lost_mirror() && !self.has_left();
         if is_rebuilt {
@@ -139,7 +139,8 @@ impl Capture {
         self.record_successor();
         // No cut can run before this returns, and the old rows must reach their stream's history.
         self.release(u64::MAX);
-        self.finish_and_follow_name();
+        // It reports that the file is gone.
+        drop(self.finish_within(timeout));
         // The worker's last write of the state may have overtaken the first record.
         self.record_successor();
         let mirror = self.shared.mirror.get();
@@ -158,21 +159,12 @@ impl Capture {
         (is_sent || is_rebuilt).then(|| UnusedFolder(self.context.clone()))
     }
 
-    /// The end can wait out an outage, during which the program may replace the file again.
-    fn finish_and_follow_name(&self) {
-        let (finishing, finished) = mpsc::channel::<()>();
-        let follow = move || {
-            while finished.recv_timeout(SUCCESSOR_POLL) == Err(RecvTimeoutError::Timeout) {
-                self.record_successor();
-            }
-        };
-        std::thread::scope(|scope| {
-            // Without a thread, such a file is recorded after the end.
-            drop(std::thread::Builder::new().spawn_scoped(scope, follow));
-            // It reports that the file is gone.
-            drop(self.finish());
-            drop(finishing);
-        });
+    /// Creates capture's directory again for [`Self::record_successor`], if the program has deleted it.
+    pub fn recreate_folder(&self) {
+        if !self.context.folder.exists() && self.context.file_in_place().is_some() {
+            // After a failure, a start asks which of the two databases to keep.
+            drop(self.context.lock());
+        }
     }
 
     /// Records at once that a new file has taken the name of this closed one. In an outage, [`Self::finish_deleted`]
@@ -199,7 +191,9 @@ impl Capture {
         let mut checksums = vec![mirror.engine.last_commit().checksum];
         if mirror.engine.pending_bytes() > 0 {
             let acknowledged = mirror.engine.progress().acknowledged_lsn;
-            checksums.extend(history::checksums_from(&self.context, acknowledged).take(IN_FLIGHT_COMMITS_MAX));
+            // From memory, because the program may have deleted the mirror's files.
+            let unsent = (acknowledged..).map_while(|lsn| mirror.engine.checksum_after(lsn));
+            checksums.extend(unsent.take(IN_FLIGHT_COMMITS_MAX));
         }
         checksums
     }

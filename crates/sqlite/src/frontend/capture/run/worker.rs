@@ -36,8 +36,8 @@ const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothi
     holds responses. The likely cause is a program that writes into the file, or a disk fault. Stop the application and \
     start capture again. Behind a gate, that restores the stream's database and sets the file aside, unless --adopt is \
     given. Without one, it replicates the file if its structure is intact";
-const WAL_DELETED: &str = ", while it was still needed. SQLite itself does that to a program that has lost its locks by \
-    copying its own open database file";
+const WAL_DELETED: &str = ", while it was still needed. Do not delete one that a crash has left, because it holds \
+    commits. SQLite itself deletes that of a program which has lost its locks by copying its own open database file";
 
 /// Why the worker's thread has ended.
 pub(crate) enum Exit {

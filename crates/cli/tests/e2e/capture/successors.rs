@@ -1,0 +1,113 @@
+//! Databases that the program replaces shortly before `protect` is killed, or during an outage.
+
+use super::directories::confirm;
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::{ROWS, insert};
+use crate::content::{stock, stock_write};
+use crate::fixture::wait_for;
+use serde_json::Value;
+use std::fs;
+use std::io::Write as _;
+use std::os::unix::fs::MetadataExt as _;
+
+/// Its capture is the first to end, and waits for its unsent commit.
+const FIRST: &str = "data/a/log.db";
+const SECOND: &str = "data/b/log.db";
+
+fn state(place: &Place, file: &str) -> Option<Value> {
+    serde_json::from_slice(&fs::read(place.path(&format!("{file}-capture/state.json"))).ok()?).ok()
+}
+
+fn await_record(place: &Place, file: &str) {
+    wait_for("the record of the new file", || {
+        let state = state(place, file)?;
+        let is_recorded = state["source"]["inode"] == place.path(file).metadata().ok()?.ino();
+        (is_recorded && state["replaces"].is_array()).then_some(())
+    });
+}
+
+/// Runs `replace` in an outage, kills `protect` once it has seen the new files, and returns the rows of both databases
+/// after the next start.
+fn rows_after_a_kill(flags: &str, replace: impl FnOnce(&Place)) -> [String; 2] {
+    let mut place = Place::new(Kind::Server);
+    create(&place, FIRST, 1);
+    create(&place, SECOND, 2);
+    let gated = place.gated(&format!("URL data/ --timeout-s 600 {flags}"));
+    confirm(&gated);
+    place.set_down(true);
+    stock_write(&place.path(FIRST), &insert(3));
+    let status = || place.run(&format!("db status {FIRST} --json")).json();
+    wait_for("the commit to be logged", || (status()["commits"]["pending"] == 1).then_some(()));
+    replace(&place);
+    await_record(&place, FIRST);
+    await_record(&place, SECOND);
+    drop(gated);
+    place.set_down(false);
+    let [here, elsewhere] = ["data", "elsewhere"].map(|folder| {
+        place.run(&format!("protect URL {folder}/ {flags} -- true")).ok();
+        [FIRST, SECOND].map(|file| stock(&place.path(&file.replace("data", folder)), ROWS).trim().to_owned())
+    });
+    assert_eq!(here, elsewhere);
+    here
+}
+
+/// The start kept the new database and set the rotated one aside, so that no name had its confirmed row.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rotation_over_another_database_outlasts_a_kill() {
+    for (flags, is_copy) in [("", false), ("", true), ("--files", false)] {
+        let mut kept_open = None;
+        let rows = rows_after_a_kill(flags, |place| {
+            if is_copy {
+                let rotated = fs::read(place.path(FIRST)).unwrap();
+                fs::remove_file(place.path(FIRST)).unwrap();
+                create(place, FIRST, 7);
+                await_record(place, FIRST);
+                let copy = kept_open.insert(fs::File::create(place.path(SECOND)).unwrap());
+                wait_for("the empty file to be seen", || state(place, SECOND)?["condition"].as_str().map(drop));
+                copy.write_all(&rotated).unwrap();
+            } else {
+                fs::rename(place.path(FIRST), place.path(SECOND)).unwrap();
+                create(place, FIRST, 7);
+            }
+        });
+        assert_eq!(rows, ["7", "1,3"], "{flags}, copy: {is_copy}");
+    }
+}
+
+/// The start was refused with `not_empty`.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn recreated_folders_outlast_a_kill() {
+    for flags in ["", "--files"] {
+        let rows = rows_after_a_kill(flags, |place| {
+            for (file, row) in [(FIRST, 7), (SECOND, 8)] {
+                fs::remove_dir_all(place.path(file).parent().unwrap()).unwrap();
+                create(place, file, row);
+            }
+        });
+        assert_eq!(rows, ["7", "8"], "{flags}");
+    }
+}
+
+/// A new file was recorded only once its writes had paused, so the start set it aside.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn busy_database_under_a_freed_name_outlasts_a_kill() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FIRST, 1);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    fs::remove_file(place.path(FIRST)).unwrap();
+    wait_for("the capture folder to go", || (!place.path(&format!("{FIRST}-capture")).exists()).then_some(()));
+    create(&place, FIRST, 7);
+    let file = fs::File::open(place.path(FIRST)).unwrap();
+    wait_for("its capture to begin", || {
+        file.set_modified(std::time::SystemTime::now()).unwrap();
+        gated.capture.log().contains("/log.db to ").then_some(())
+    });
+    drop(gated);
+    assert_eq!(place.sql("URL data/", FIRST, ROWS).ok(), "7\n");
+    assert_eq!(place.restored("URL/a/log.db"), "7");
+}

@@ -1,0 +1,104 @@
+//! Records on this disk which files have taken the names of members.
+//!
+//! A start sets aside a file that has replaced a database unseen, and brings the old rows back. Members end one at a
+//! time, and each end can wait out an outage. So the record covers all of them before the first end, and during each.
+
+use crate::arrival;
+use crate::inventory::DirectoryRecord;
+use crate::machine::TICK_MS;
+use crate::member::{Database, Registry};
+use crate::tree::classify::{CAPTURE_SUFFIX, is_database, with_suffix};
+use crate::tree::files::OsFiles;
+use highwater_base::Lock as _;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::mpsc::{RecvTimeoutError, channel};
+use std::time::Duration;
+
+/// Records the successor of each member that has left its name.
+pub(crate) fn record_all(registry: &Registry) {
+    let _recording = registry.recording.locked();
+    let mut departing = registry.databases.locked().clone();
+    departing.retain(|database| database.is_departing());
+    let new_paths = Vec::from_iter(departing.iter().map(|database| database.capture.current_path()));
+    let moves = departing.iter().zip(&new_paths).filter_map(|(it, new)| Some((&*it.name.file, new.as_deref()?)));
+    let moves = BTreeMap::from_iter(moves);
+    // A rotated file is recorded under its new name first. After a kill in between, a start would otherwise keep the
+    // database that has its old name and set the file aside, so that no name had its rows.
+    let mut ordered = Vec::from_iter(&departing);
+    ordered.sort_by_cached_key(|database| count_moves(&moves, &database.name.file));
+    for database in ordered {
+        record_old_names(registry, &database.name.file);
+        database.capture.record_successor();
+    }
+}
+
+/// Runs `end`, which ends the capture of `database`, and records what the program replaces meanwhile.
+pub(crate) fn record_during<T>(registry: &Registry, database: &Database, end: impl FnOnce() -> T) -> T {
+    record_old_names(registry, &database.name.file);
+    let (running, ended) = channel::<()>();
+    let follow = move || {
+        while ended.recv_timeout(Duration::from_millis(TICK_MS)) == Err(RecvTimeoutError::Timeout) {
+            recreate_folders(registry);
+            record_all(registry);
+        }
+    };
+    std::thread::scope(|scope| {
+        // Without a thread, each successor is recorded when its member ends.
+        drop(std::thread::Builder::new().name("successors".into()).spawn_scoped(scope, follow));
+        let result = end();
+        drop(running);
+        result
+    })
+}
+
+/// How many renames lead on from `name`. Files that were swapped have no safe order.
+fn count_moves(moves: &BTreeMap<&Path, &Path>, name: &Path) -> usize {
+    std::iter::successors(moves.get(name), |name| moves.get(**name)).take(moves.len()).count()
+}
+
+/// The record needs a capture folder, which the program may have deleted together with the old database.
+fn recreate_folders(registry: &Registry) {
+    let members = registry.databases.locked().clone();
+    for database in members {
+        let file = &database.name.file;
+        let lacks_folder = || !with_suffix(file, CAPTURE_SUFFIX).exists() && is_database(&OsFiles::default(), file);
+        if lacks_folder() && database.is_departing() {
+            arrival::await_folder(file, true);
+            database.capture.recreate_folder();
+        }
+    }
+}
+
+/// Records where the file that has replaced a member has come from. A start must find both halves of that rename, or
+/// neither.
+fn record_old_names(registry: &Registry, file: &Path) {
+    if !file.exists() || registry.files.get().is_some() {
+        return;
+    }
+    let mut old_names = registry.renames.old_names_of(file);
+    let members = registry.databases.locked().clone();
+    for member in members.iter().filter(|it| it.name.is_in_directory()) {
+        if member.name.file == file {
+            old_names.remove(&member.name.relative);
+        } else if member.capture.current_path().as_deref() == Some(file)
+            && let Some(departure) = member.capture.departure()
+        {
+            old_names.insert(member.name.relative.clone(), departure.end);
+        }
+    }
+    DirectoryRecord::add_old_names(file, old_names);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn end_of_a_rotation_comes_first_and_a_swap_ends() {
+        let moves = [("log", "log.1"), ("log.1", "log.2"), ("x", "y"), ("y", "x")];
+        let moves = BTreeMap::from(moves.map(|(old, new)| (Path::new(old), Path::new(new))));
+        let counts = ["log.2", "log.1", "log", "x"].map(|name| count_moves(&moves, Path::new(name)));
+        assert_eq!(counts, [0, 1, 2, moves.len()]);
+    }
+}

@@ -27,7 +27,9 @@ pub fn report(
     for other in &others {
         let is_earlier = arguments.at.is_some_and(|at| other.time <= at);
         let activity = if is_earlier { "backed up here before --at" } else { "backs up here" };
-        let choice = if other.history() == chosen.history() && other.line() == chosen.line() {
+        let choice = if chosen.kind == Kind::Manual {
+            "This restore takes a later manual backup, which may be of that server or of a copy, such as staging"
+        } else if other.history() == chosen.history() && other.line() == chosen.line() {
             "One of the two is a disk clone, and this restore takes the one that wrote last"
         } else if other.time > chosen.time {
             "This restore follows the backup's owner, whose data is older. The other may be a copy, or the real server \
@@ -36,8 +38,9 @@ pub fn report(
             "This restore follows the backup's owner, and may lack the other's writes. Check that the owner is not a copy \
              or a retired machine that was started again"
         };
+        let server = if chosen.kind == Kind::Manual { "a server" } else { "another server" };
         eprintln!(
-            "highwater: warning: another server also {activity}, last at {}. {choice}. \
+            "highwater: warning: {server} also {activity}, last at {}. {choice}. \
              To restore the other's data, run:\n  \
              highwater restore {url}{key_flag} --point {} --data NEW_DIRECTORY",
             output::time(other.time.0),

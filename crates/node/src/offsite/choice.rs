@@ -67,8 +67,10 @@ pub fn other_writers_at(points: &[Point], chosen: &Point, at: Option<Millis>) ->
 /// The newest point of each server that backs up beside the one that wrote `chosen`. A takeover ends them all.
 #[must_use]
 pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
+    // No record says whose data a manual point has, so it may be a copy's.
     if chosen.kind == Kind::Manual {
-        return Vec::new();
+        let owners = finalists(&continuous(points), Some(chosen.time));
+        return owners.iter().map(|point| as_listed(points, point)).collect();
     }
     // The owners after a restore or a move only continued the backup.
     let is_successor = |head: &Point| !head.is_second() && head.record > chosen.record;
@@ -131,10 +133,20 @@ fn live_heads_beside(points: &[Point], own: Writer) -> impl Iterator<Item = Poin
 
 /// The writer whose point a restore takes, leaving manual backups aside. `None` if it would ask, or there is no point.
 pub(super) fn owner(points: &[Point]) -> Option<Writer> {
-    let continuous = Vec::from_iter(points.iter().copied().filter(|point| point.kind != Kind::Manual));
-    let finalists = finalists(&continuous, None);
+    let finalists = finalists(&continuous(points), None);
     let writer = finalists.first()?.writer();
     finalists.iter().all(|point| point.writer() == writer).then_some(writer)
+}
+
+fn continuous(points: &[Point]) -> Vec<Point> {
+    points.iter().copied().filter(|point| point.kind != Kind::Manual).collect()
+}
+
+/// The manual points that a restore would prefer to an owner's point from this `time`.
+pub(super) fn manual_points_since(points: &[Point], time: Millis) -> Vec<Point> {
+    let is_preferred =
+        |point: &Point| point.kind == Kind::Manual && point.line_ended_at.is_none() && point.time >= time;
+    points.iter().copied().filter(is_preferred).collect()
 }
 
 /// The newest record that made a writer of these points the owner. So a record takes effect with its writer's first
@@ -148,8 +160,12 @@ pub(super) fn owner_record(points: &[Point]) -> Option<Record> {
 /// A restore or a move is recorded without a command, so it may have been a test or a copy. The replaced server's line
 /// is then live again.
 fn is_contender(point: &Point, owner: &Record, at: Option<Millis>) -> bool {
-    if point.writer() == owner.writer || point.kind == Kind::Manual {
+    if point.writer() == owner.writer {
         return true;
+    }
+    if point.kind == Kind::Manual {
+        // The owner has added a point since it saw an ended one, whatever their clocks say.
+        return at.is_some() || point.line_ended_at.is_none();
     }
     let was_live = point.line_ended_at.is_none_or(|ended_at| at.is_some_and(|at| at < ended_at));
     // An earlier release restores and moves without a record.

@@ -47,6 +47,8 @@ pub(super) struct Rounds {
     sizes: Sizes,
     audited_at: Option<u64>,
     is_manifest_lost: bool,
+    /// Those that a restore would prefer to the newest point, as of the last listing. Empty unless this server is the owner.
+    newer_manual_points: Vec<Point>,
     fault_since: Option<u64>,
     /// When a run last ended because a database was deleted.
     deletion_at: Option<u64>,
@@ -127,6 +129,7 @@ impl Rounds {
             sizes,
             audited_at: None,
             is_manifest_lost: false,
+            newer_manual_points: Vec::new(),
             fault_since: None,
             deletion_at: None,
             is_shared: false,

@@ -539,3 +539,19 @@ fn takeover_does_not_cover_the_time_its_server_was_down() {
         assert_eq!(Vec::from_iter(other_writers_at(&points, &chosen, at).iter().map(Point::id)), [other], "{evidence}");
     }
 }
+
+/// The manual point is from a clock that was ahead.
+#[test]
+fn manual_point_is_the_default_until_the_owner_ends_it() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-8.txt").lines());
+    let points = listing_of(&names[..4]).points;
+    let manual = choose(&points, None).unwrap();
+    assert_eq!(choice::manual_points_since(&points, Millis(20_000)), [manual]);
+    assert_eq!(Vec::from_iter(other_writers(&points, &manual).iter().map(Point::id)), ["11111111-2"]);
+    assert_eq!(line::end_marker(&manual, Millis(20_000)), names[4]);
+
+    let points = listing_of(&names).points;
+    assert_eq!(choose(&points, None).unwrap().id(), "11111111-2");
+    assert_eq!(choose(&points, Some(Millis(90_000))).unwrap().id(), manual.id());
+    assert_eq!(choice::manual_points_since(&points, Millis(20_000)), []);
+}

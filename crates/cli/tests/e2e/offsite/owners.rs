@@ -2,6 +2,7 @@
 
 mod clusters;
 mod copies;
+mod manual;
 mod takeovers;
 mod upgrades;
 

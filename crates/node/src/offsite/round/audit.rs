@@ -4,7 +4,7 @@ use super::{Rounds, Usage, is_damaged};
 use crate::offsite::bucket::POINTS;
 use crate::offsite::error::Error;
 use crate::offsite::manifest::{PackId, Range};
-use crate::offsite::point::Point;
+use crate::offsite::point::{Kind, Point};
 use crate::offsite::source::Source;
 use crate::offsite::{branch, choice, line, ownership, stray_runs};
 use highwater_cluster::PartitionId;
@@ -48,9 +48,27 @@ impl Rounds {
         };
         self.is_manifest_lost |= self.point.is_some_and(|own| !is_listed(own));
         self.is_shared = choice::is_shared(&listing, self.run.writer());
-        self.is_left_out = !is_cluster && choice::is_left_out(&listing, self.run.writer());
+        let is_left_out = choice::is_left_out(&listing, self.run.writer());
+        self.is_left_out = !is_cluster && is_left_out;
+        self.newer_manual_points.clear();
+        // A manual point may have a copy's data, so the owner adds a point after it. A partial one must not displace it.
+        if !is_left_out && self.manifest.defects().is_empty() {
+            let since = self.point.map_or(source.wall(), |own| own.time.min(source.wall()));
+            self.newer_manual_points = choice::manual_points_since(&listing.points, since);
+            self.is_manifest_lost |= !self.newer_manual_points.is_empty();
+        }
         self.rivals_checked_at = source.monotonic();
         Ok(())
+    }
+
+    /// Ends the lines of the manual points that are older than `point`, although their times say otherwise. They must
+    /// come from a listing before its checkpoints, or they could have writes that it lacks.
+    pub(super) fn end_manual_points(&self, older: &[Point], point: &Point) -> Result<(), Error> {
+        let misdated = choice::manual_points_since(older, point.time);
+        if misdated.is_empty() || point.kind != Kind::Complete {
+            return Ok(());
+        }
+        self.bucket.put_markers(POINTS, misdated.iter().map(|manual| line::end_marker(manual, point.time)))
     }
 
     fn has_later_run(&self, points: &[Point]) -> bool {

@@ -45,6 +45,7 @@ impl Rounds {
             self.audited_at = None;
         }
         self.audit_if_due(source)?;
+        let older_manual_points = self.newer_manual_points.clone();
         let (checkpoints, may_lack_jobs) = self.pin_all(source)?;
         let time = source.wall();
         let mut manifest = Manifest { may_lack_jobs, parts: BTreeMap::new(), ..self.manifest.clone() };
@@ -104,7 +105,8 @@ impl Rounds {
         self.usage = usage;
         self.is_manifest_lost = false;
         self.packer.sparse.clear();
-        Ok(())
+        self.newer_manual_points.clear();
+        self.end_manual_points(&older_manual_points, &point)
     }
 
     /// Begins a new run if the next point, at `time`, lacks a database that the newest one has. The last point of a run

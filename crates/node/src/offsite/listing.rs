@@ -61,6 +61,13 @@ impl Listing {
         self.has_marker(&line::directory_marker(writer, directory))
     }
 
+    /// Whether the line of `writer` continues that of `ancestor`, directly or through others.
+    pub fn descends_from(&self, writer: Writer, ancestor: Writer) -> bool {
+        let lines = std::iter::successors(Some(writer), |writer| line::parent(*writer, &self.markers));
+        // Markers are not authenticated, so they may form a cycle.
+        lines.take(self.markers.len()).any(|line| line == ancestor)
+    }
+
     pub fn has_points_of(&self, writer: Writer) -> bool {
         self.points.iter().any(|point| point.writer() == writer)
     }

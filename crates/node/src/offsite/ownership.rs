@@ -142,6 +142,11 @@ pub(super) fn settle(
         keep(bucket, &head, source)?;
         return record_move(bucket, listing, &heads, None, vec![head], source);
     }
+    // The owner's data was never on such a host, so older files there are a copy and no rollback.
+    let is_beside_owner = |home: &Point| {
+        find_successor(listing, &heads, home).is_some_and(|owner| !listing.descends_from(owner.writer(), home.writer()))
+    };
+    let home = home.filter(|home| !(is_single && is_new_directory && is_beside_owner(home)));
     if is_new_directory && let Some(home) = home {
         // A rollback in place may lack writes. If this is a copy instead, the original revives its line.
         return record_move(bucket, listing, &heads, None, vec![home], source);

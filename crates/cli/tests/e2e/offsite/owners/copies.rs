@@ -196,6 +196,40 @@ fn older_copy_of_an_original_that_has_returned_is_a_second_writer() {
     assert_eq!(restore(&bucket).1, "old real too!");
 }
 
+/// Regression: each refresh passed for a rollback in place, because a complete copy had once run there.
+#[test]
+fn older_copy_on_the_host_of_an_earlier_copy_is_a_second_writer() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    let mut expected = "old ".to_owned();
+    for note in ["real", " too"] {
+        staging.terminate();
+        fs::remove_dir_all(&staging.data).expect("removed");
+        copy_folder(&production.data, &staging.data);
+        production.restart();
+        append_and_wait(&base(&production), note);
+        production.terminate();
+        staging.restart();
+        append_and_wait(&base(&staging), "test");
+        expected += note;
+        assert_eq!(restore(&bucket).1, expected);
+    }
+}
+
+#[test]
+fn original_that_is_rolled_back_after_its_copy_ran_is_the_owner_again() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    let archive = folder.path().join("archive");
+    copy_folder(&production.data, &archive);
+    swap_volume(&mut production, &archive);
+    append_and_wait(&base(&production), "real");
+    assert_restores_beside(&bucket, "old real", "old test");
+}
+
 /// Regression: a restore returned the copy's data, and neither server reported anything.
 #[test]
 fn older_copy_of_a_single_server_backs_up_beside_the_owner() {

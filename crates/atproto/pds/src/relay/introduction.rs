@@ -123,6 +123,8 @@ pub struct Introduction {
     expected_accounts: u64,
     /// The count of subscriptions without a cursor at the last tick.
     joins_seen: u64,
+    /// Every subscription since its last report had a cursor. A relay that has lost its data has none to send.
+    has_kept_cursor: bool,
     /// When the relay may have connected after a crawl request. Each time stays until a check from then on.
     expected_at: Vec<u64>,
     unasked: Unasked,
@@ -189,10 +191,11 @@ impl Introduction {
     }
 
     /// Whether a report shows that the relay has lost its data. On a busy PDS it has a cursor again at once, so its
-    /// count decides. A small drop that leaves every active account comes from accounts that have moved away.
+    /// count decides. A small drop also comes from accounts that have moved away, which may still be active here.
     pub(super) fn has_lost_data(&self, cursor: Option<u64>, count: Option<u64>) -> bool {
-        let has_dropped =
-            |(before, count): (u64, u64)| count <= before / 2 || count < before.min(self.expected_accounts);
+        let has_dropped = |(before, count): (u64, u64)| {
+            count <= before / 2 || !self.has_kept_cursor && count < before.min(self.expected_accounts)
+        };
         cursor == Some(0) || self.counted_accounts().zip(count).is_some_and(has_dropped)
     }
 
@@ -233,6 +236,7 @@ impl Introduction {
     pub fn tick(&mut self, local: Local, joins: u64) -> bool {
         self.wants_check |= joins > self.joins_seen;
         self.unasked.has_joined |= joins > self.joins_seen;
+        self.has_kept_cursor &= joins <= self.joins_seen;
         self.joins_seen = joins;
         self.reads_restore &= joins == 0;
         self.wants_check && local.subscribed && local.now >= self.check_from
@@ -277,6 +281,7 @@ impl Introduction {
             }
             Some(new) => new,
         });
+        self.has_kept_cursor |= count.is_some();
         let is_active = matches!(status, Some("active" | "throttled"));
         // indigo goes on reporting that it has given up, until it has read an event.
         let may_be_connected = is_active || matches!(status, Some("offline" | "idle"));

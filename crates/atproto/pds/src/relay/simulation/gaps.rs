@@ -252,3 +252,13 @@ fn wiped_relay_hears_of_every_account_despite_failed_checks() {
         assert_eq!((world.health.fault(), world.relay.identities.len() as u64), (None, ACCOUNTS), "{restarts}");
     }
 }
+
+/// Regression: a relay stops counting an account that moves away, which made every account be announced again.
+#[test]
+fn account_that_moves_away_causes_no_announcement() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.relay.counted.remove(&1);
+    world.write(1);
+    world.run(130, &mut random);
+    assert_eq!((world.health.fault(), world.relay.announcements), (None, 1));
+}

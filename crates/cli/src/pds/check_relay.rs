@@ -38,8 +38,8 @@ const ADVICE: [(&str, &str); 5] = [
     ("ahead", "the account has moved to another server, or a restore was not marked; see docs/pds/backup.md"),
     (
         "status-differs",
-        "`throttled` means that the relay's account limit is reached, and an account that has moved away is active \
-         only there; see docs/reference/running-a-pds.md",
+        "`throttled` means that the relay's account limit is reached, `takendown` only there is the relay's own \
+         takedown, and an account that has moved away is active only there; see docs/reference/running-a-pds.md",
     ),
 ];
 

@@ -169,7 +169,8 @@ impl Audit {
         let has_room = self.lacking().count() < LACKING_MAX;
         let lacks = |rev| match lookup {
             Lookup::Active(held) => self.reports_revs && *held < Some(rev),
-            // A relay drops the commits of an account that it has throttled or taken down by choice.
+            // A takedown is the relay's choice, and any other status may be an earlier one from this server.
+            Lookup::Inactive(status) => status.as_deref() == Some("throttled"),
             other => *other == Lookup::NotFound,
         };
         let comparison = self.accounts.get_mut(&account)?;

@@ -16,7 +16,8 @@ impl Health {
             _ if self.audit.lacks_commits() => Some(
                 "has missed commits that its cursor has passed. Run `highwater pds announce --resync --yes`. It skips \
                  posts after a restore that was not marked, and drops them while DID resolution fails or gives another \
-                 PDS or key. `highwater pds check-relay` lists the accounts that still differ",
+                 PDS or key. `highwater pds check-relay` lists the accounts that still differ. If it shows \
+                 `throttled`, first ask the relay's operator for a higher account limit",
             ),
             Verdict::Unknown(Doubt::Inherited) => Some(
                 "has not reported what it has read since this PDS was upgraded or taken over. To find out whether it \

@@ -17,6 +17,26 @@ fn dropped_account_is_found_whatever_the_relay_counts() {
     }
 }
 
+/// Regression: the posts of an account above a relay's limit were dropped, also for good once the limit was raised,
+/// and the status showed nothing.
+#[test]
+fn throttled_account_is_a_notice_until_it_is_sent_again() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.relay.lookup = Some(Lookup::Inactive(Some("throttled".into())));
+    world.write(1);
+    world.run(60, &mut random);
+    assert!(world.has_notice("account limit"));
+    world.relay.lookup = None;
+    world.restart();
+    world.write(1);
+    world.run(60, &mut random);
+    assert!(world.has_notice("--resync"), "a higher limit brings back no post");
+    world.send(0, true);
+    world.health.audit().resent();
+    world.run(60, &mut random);
+    assert_eq!((world.health.fault(), world.health.notice()), (None, None));
+}
+
 /// Regression: nothing was compared without a stored cursor.
 #[test]
 fn rollback_to_an_earlier_release_is_found() {
@@ -73,8 +93,8 @@ fn failed_lookups_are_repeated_and_the_finding_matches_the_golden_file() {
 
 #[test]
 fn busy_pds_makes_few_lookups_and_raises_no_false_alarm() {
-    let throttled = Lookup::Inactive(Some("throttled".into()));
-    for (lookup, seconds) in [(Lookup::NotFound, 15), (Lookup::Active(None), 300), (throttled, 300)] {
+    let taken_down = Lookup::Inactive(Some("takendown".into()));
+    for (lookup, seconds) in [(Lookup::NotFound, 15), (Lookup::Active(None), 300), (taken_down, 300)] {
         let (mut world, mut random) = with_reading_relay(0, 130);
         world.restart();
         world.requests = 0;

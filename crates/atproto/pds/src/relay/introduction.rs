@@ -7,6 +7,7 @@
 //! read nothing. The subscriber may still be a stranger, so those probes back off.
 
 use super::cursors;
+use super::delivery::{Lookup, Verdict};
 use super::health::Check;
 use super::stored::{self, Entry};
 use super::{BUSY_MS, CRAWL_MS, DIAL_MS, Local, SETTLE_MS};
@@ -61,6 +62,28 @@ fn rank(row: &Account) -> impl Ord + use<> {
 #[must_use]
 pub fn first_account(state: &State) -> Option<AccountId> {
     hosted(state).min_by_key(|row| rank(row)).map(|row| row.id)
+}
+
+/// The accounts whose erasure was announced.
+#[must_use]
+pub fn erased_accounts(state: &State) -> Vec<Account> {
+    state.by_did_order().filter(|row| row.standing.erased && row.position().is_some()).cloned().collect()
+}
+
+/// The `erased` accounts whose status an announcement repeats, because the relay may have missed it. A relay counts
+/// every account that it hears of, so it is asked first. After a failed lookup, it is sent all the remaining ones.
+pub fn missed_erasures(erased: &[Account], mut look_up: impl FnMut(&Account) -> Lookup) -> Vec<AccountId> {
+    let mut missed = Vec::new();
+    let mut verdict = Verdict::Current;
+    for row in erased {
+        if verdict != Verdict::Unknown {
+            verdict = Verdict::of(row.position(), [None; 2], &look_up(row));
+        }
+        if verdict != Verdict::Current {
+            missed.push(row.id);
+        }
+    }
+    missed
 }
 
 /// What is stored about a relay.

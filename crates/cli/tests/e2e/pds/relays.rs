@@ -508,6 +508,31 @@ fn relay_that_connects_unasked_hears_of_an_idle_account() {
     read_until(&mut socket, &account.did);
 }
 
+/// Regression: a relay that had missed an erasure kept the account, because announcements left erased accounts out.
+#[test]
+fn announcement_repeats_an_erasure_unless_the_relay_lacks_the_account() {
+    let cases = [(200, r#"{"active":true}"#, 1), (500, "{}", 1), (404, r#"{"error":"RepoNotFound"}"#, 0)];
+    thread::scope(|scope| {
+        for (status, body, erasures) in cases {
+            scope.spawn(move || {
+                let (folder, relay) = (folder(), Relay::start());
+                *relay.repo_response.lock().expect("intact") = (status, body.to_owned());
+                let mut server = start_with_relay(folder.path(), &relay, false);
+                server.restart();
+                let [_, erased] = [create(&server, &[]), create(&server, &[])];
+                operate(&server, &["account", "erase", &erased.did, "--yes"]);
+                let mut socket = subscribe(&server, "?cursor=7");
+                relay.respond_with(200, r#"{"status":"active","seq":7}"#);
+                read_until(&mut socket, "#sync");
+                assert_eq!(super::newest(&server), 10 + erasures, "{body}");
+                if erasures > 0 {
+                    read_until(&mut subscribe(&server, "?cursor=7"), "deleted");
+                }
+            });
+        }
+    });
+}
+
 /// Regression: after a restart, the problem of a relay that had reconnected and caught up stayed until a write.
 #[test]
 fn relay_that_catches_up_ends_a_stored_problem() {

@@ -282,8 +282,14 @@ impl Relays {
         );
         let newest = self.host.state(|state| state.sequence.durable);
         relay.lock_state().health.audit().restart_after(newest);
-        for account in self.host.state(|state| pending.owed_accounts(state)) {
-            match self.host.introduce(account).wait() {
+        let erasures = introduction::missed_erasures(&self.host.state(introduction::erased_accounts), |row| {
+            self.repo_status(relay, row.did.as_str()).unwrap_or_else(|why| Lookup::Failed(why.to_string()))
+        });
+        let owed = self.host.state(|state| pending.owed_accounts(state));
+        let erasures = erasures.into_iter().map(|account| (account, self.host.repeat_status(account)));
+        let introductions = owed.into_iter().map(|account| (account, self.host.introduce(account)));
+        for (account, sending) in erasures.chain(introductions) {
+            match sending.wait() {
                 Ok(()) => {}
                 Err(refused @ Refused::Unsettled(_)) => return Err(refused),
                 // One corrupt account must not make the others be announced over and over.

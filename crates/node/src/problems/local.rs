@@ -400,7 +400,8 @@ pub(super) fn add_service_problems(node: u64, services: &ServiceFacts, has_major
     if pds.relay_accounts > pds.account_limit {
         let message = format!(
             "the PDS or one of its relays counts {} accounts, and pds.account_limit says that a relay accepts {}. A \
-             relay drops the posts of further accounts. Ask its operator for a higher limit, and then raise the setting",
+             relay drops the posts of further accounts. Ask its operator for a higher limit. Then raise the \
+             setting, and run `highwater pds announce --resync --yes` for the dropped posts",
             pds.relay_accounts, pds.account_limit
         );
         list.add(&kind::PDS_ACCOUNT_LIMIT, "pds", message);

@@ -8,7 +8,7 @@ use crate::member::{Database, Launcher, Registry};
 use crate::ownership::Ownership;
 use crate::roster::Roster;
 use crate::start::Ready;
-use crate::successors;
+use crate::successors::{self, Root};
 use crate::tree::files::OsFiles;
 use crate::verdict;
 use highwater_base::Lock as _;
@@ -52,6 +52,9 @@ impl Captures {
     /// Follows the members until [`Self::close`]. `alarms` is the other end of the launcher's.
     pub fn follow(ready: Ready, launcher: Launcher, alarms: Receiver<()>) -> Result<Arc<Self>> {
         let retention = launcher.setup.retention;
+        if let Some(tree) = &ready.tree {
+            launcher.registry.root.get_or_init(|| Root::at(&tree.root));
+        }
         let captures = Arc::new(Self {
             files: ready.files.as_ref().map(Running::new),
             registry: launcher.registry.clone(),

@@ -3,7 +3,6 @@
 use crate::arrival;
 use crate::driver::Host;
 use crate::error::{Error, Result};
-use crate::finishing::SharedTimeout;
 use crate::inventory::DirectoryRecord;
 use crate::leftovers::{Leftovers, is_surrounded_by_changes};
 use crate::names::stream_url;
@@ -11,7 +10,7 @@ use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
 use crate::rotation::Rotations;
-use crate::successors;
+use crate::successors::{self, Root};
 use crate::tree::classify::{has_no_place_for_folder, has_stream, is_database};
 use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
@@ -142,6 +141,8 @@ pub(crate) struct Registry {
     pub reporting: Mutex<()>,
     /// Held while successors are recorded, so that no record overwrites the state of a successor's own capture.
     pub recording: Mutex<()>,
+    /// The protected directory, once the run follows it.
+    pub root: OnceLock<Root>,
     /// Set before the first start, if the directory's files are protected.
     pub files: OnceLock<Arc<dyn FileGuard>>,
     /// The databases that have left since the last cut.
@@ -189,7 +190,6 @@ pub(crate) struct Launcher {
     pub left_alone: Vec<String>,
     /// When the last removal ended.
     pub paused_at: Option<Instant>,
-    pub batch_timeout: SharedTimeout,
     pub leftovers: Leftovers,
 }
 
@@ -263,7 +263,7 @@ impl Launcher {
         }
     }
 
-    /// Whether a removal has just ended. The next one shares its pause, its timeout and its record of the successors.
+    /// Whether a removal has just ended. The next one shares its pause and its record of the successors.
     fn is_in_batch(&self) -> bool {
         self.paused_at.is_some_and(|at| at.elapsed() < REMOVAL_PAUSE)
     }
@@ -368,9 +368,8 @@ impl Host for Launcher {
         let is_busy = is_surrounded_by_changes(&database.name.file);
         if !self.is_in_batch() {
             successors::record_all(&self.registry);
-            self.batch_timeout = SharedTimeout::new(self.options.timeout);
         }
-        let finish = || self.batch_timeout.run(|limit| database.capture.finish_leaving_folder(limit), Option::is_none);
+        let finish = || database.capture.finish_leaving_folder();
         if let Some(folder) = successors::record_during(&self.registry, database, finish) {
             self.leftovers.add(&database.name.file, folder);
         }

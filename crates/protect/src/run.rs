@@ -3,7 +3,7 @@
 use crate::captures::Captures;
 use crate::config::{Catalog, Config, Target};
 use crate::error::Error;
-use crate::finishing::{SharedTimeout, finish_all};
+use crate::finishing::finish_all;
 use crate::gate::Gates;
 use crate::member::{Database, Directory, Launcher};
 use crate::metrics::{self, Waits};
@@ -83,7 +83,6 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         is_stopping: false,
         deferred: BTreeSet::new(),
         paused_at: None,
-        batch_timeout: SharedTimeout::new(config.options.timeout),
         leftovers: Default::default(),
         directory: checked.directory.clone(),
         registry: Arc::default(),

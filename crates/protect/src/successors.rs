@@ -3,23 +3,44 @@
 //! A start sets aside a file that has replaced a database unseen, and brings the old rows back. Members end one at a
 //! time, and each end can wait out an outage. So the record covers all of them before the first end, and during each.
 
-use crate::arrival;
 use crate::inventory::DirectoryRecord;
 use crate::machine::TICK_MS;
 use crate::member::{Database, Registry};
-use crate::tree::classify::{CAPTURE_SUFFIX, is_database, with_suffix};
-use crate::tree::files::OsFiles;
+use crate::tree::classify::{CAPTURE_SUFFIX, with_suffix};
+use crate::tree::files::{Files as _, OsFiles};
 use highwater_base::Lock as _;
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
+/// The directory that was protected when the run began.
+pub(crate) struct Root {
+    path: PathBuf,
+    identity: Option<(u64, u64)>,
+}
+
+impl Root {
+    pub fn at(path: &Path) -> Self {
+        Self { path: path.to_owned(), identity: OsFiles::default().identity(path) }
+    }
+
+    fn is_in_place(&self) -> bool {
+        OsFiles::default().identity(&self.path) == self.identity
+    }
+}
+
 /// Records the successor of each member that has left its name.
 pub(crate) fn record_all(registry: &Registry) {
+    // A directory that has taken the root's place ends the run, and its files displace nothing without `--adopt`.
+    if !registry.root.get().is_some_and(Root::is_in_place) {
+        return;
+    }
     let _recording = registry.recording.locked();
     let mut departing = registry.databases.locked().clone();
-    departing.retain(|database| database.is_departing());
+    // A program that is deleting a capture folder fails if a file appears there.
+    let has_state = |file: &Path| with_suffix(file, CAPTURE_SUFFIX).join("state.json").exists();
+    departing.retain(|database| database.is_departing() && has_state(&database.name.file));
     let new_paths = Vec::from_iter(departing.iter().map(|database| database.capture.current_path()));
     let moves = departing.iter().zip(&new_paths).filter_map(|(it, new)| Some((&*it.name.file, new.as_deref()?)));
     let moves = BTreeMap::from_iter(moves);
@@ -39,7 +60,6 @@ pub(crate) fn record_during<T>(registry: &Registry, database: &Database, end: im
     let (running, ended) = channel::<()>();
     let follow = move || {
         while ended.recv_timeout(Duration::from_millis(TICK_MS)) == Err(RecvTimeoutError::Timeout) {
-            recreate_folders(registry);
             record_all(registry);
         }
     };
@@ -55,19 +75,6 @@ pub(crate) fn record_during<T>(registry: &Registry, database: &Database, end: im
 /// How many renames lead on from `name`. Files that were swapped have no safe order.
 fn count_moves(moves: &BTreeMap<&Path, &Path>, name: &Path) -> usize {
     std::iter::successors(moves.get(name), |name| moves.get(**name)).take(moves.len()).count()
-}
-
-/// The record needs a capture folder, which the program may have deleted together with the old database.
-fn recreate_folders(registry: &Registry) {
-    let members = registry.databases.locked().clone();
-    for database in members {
-        let file = &database.name.file;
-        let lacks_folder = || !with_suffix(file, CAPTURE_SUFFIX).exists() && is_database(&OsFiles::default(), file);
-        if lacks_folder() && database.is_departing() {
-            arrival::await_folder(file, true);
-            database.capture.recreate_folder();
-        }
-    }
 }
 
 /// Records where the file that has replaced a member has come from. A start must find both halves of that rename, or

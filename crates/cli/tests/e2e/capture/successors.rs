@@ -1,15 +1,17 @@
 //! Databases that the program replaces shortly before `protect` is killed, or during an outage.
 
 use super::directories::confirm;
+use super::gate::Gated;
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
 use crate::content::{stock, stock_write};
-use crate::fixture::wait_for;
+use crate::fixture::{copy_folder, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
+use std::time::{Duration, SystemTime};
 
 /// Its capture is the first to end, and waits for its unsent commit.
 const FIRST: &str = "data/a/log.db";
@@ -27,9 +29,8 @@ fn await_record(place: &Place, file: &str) {
     });
 }
 
-/// Runs `replace` in an outage, kills `protect` once it has seen the new files, and returns the rows of both databases
-/// after the next start.
-fn rows_after_a_kill(flags: &str, replace: impl FnOnce(&Place)) -> [String; 2] {
+/// A run whose server is down, and whose [`FIRST`] has an unsent commit.
+fn in_an_outage(flags: &str) -> (Place, Gated) {
     let mut place = Place::new(Kind::Server);
     create(&place, FIRST, 1);
     create(&place, SECOND, 2);
@@ -39,6 +40,13 @@ fn rows_after_a_kill(flags: &str, replace: impl FnOnce(&Place)) -> [String; 2] {
     stock_write(&place.path(FIRST), &insert(3));
     let status = || place.run(&format!("db status {FIRST} --json")).json();
     wait_for("the commit to be logged", || (status()["commits"]["pending"] == 1).then_some(()));
+    (place, gated)
+}
+
+/// Runs `replace` in an outage, kills `protect` once it has seen the new files, and returns the rows of both databases
+/// after the next start.
+fn rows_after_a_kill(flags: &str, replace: impl FnOnce(&Place)) -> [String; 2] {
+    let (mut place, gated) = in_an_outage(flags);
     replace(&place);
     await_record(&place, FIRST);
     await_record(&place, SECOND);
@@ -76,19 +84,25 @@ fn rotation_over_another_database_outlasts_a_kill() {
     }
 }
 
-/// The start was refused with `not_empty`.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn recreated_folders_outlast_a_kill() {
-    for flags in ["", "--files"] {
-        let rows = rows_after_a_kill(flags, |place| {
-            for (file, row) in [(FIRST, 7), (SECOND, 8)] {
-                fs::remove_dir_all(place.path(file).parent().unwrap()).unwrap();
-                create(place, file, row);
-            }
-        });
-        assert_eq!(rows, ["7", "8"], "{flags}");
-    }
+fn directory_that_takes_the_roots_place_displaces_no_database() {
+    const SEVERAL_RECORDS: Duration = Duration::from_secs(1);
+    let (mut place, gated) = in_an_outage("");
+    fs::remove_file(place.path(FIRST)).unwrap();
+    create(&place, FIRST, 7);
+    await_record(&place, FIRST);
+    create(&place, "other/b/log.db", 8);
+    copy_folder(&place.path(&format!("{SECOND}-capture")), &place.path("other/b/log.db-capture"));
+    fs::rename(place.path("data"), place.path("aside")).unwrap();
+    fs::rename(place.path("other"), place.path("data")).unwrap();
+    std::thread::sleep(SEVERAL_RECORDS);
+    drop(gated);
+    assert_eq!(state(&place, SECOND).unwrap()["replaces"], Value::Null);
+    place.set_down(false);
+    // The start may refuse the file or set it aside.
+    place.run("protect URL data/ -- true");
+    assert_eq!(place.restored("URL/b/log.db"), "2");
 }
 
 /// A new file was recorded only once its writes had paused, so the start set it aside.
@@ -104,7 +118,7 @@ fn busy_database_under_a_freed_name_outlasts_a_kill() {
     create(&place, FIRST, 7);
     let file = fs::File::open(place.path(FIRST)).unwrap();
     wait_for("its capture to begin", || {
-        file.set_modified(std::time::SystemTime::now()).unwrap();
+        file.set_modified(SystemTime::now()).unwrap();
         gated.capture.log().contains("/log.db to ").then_some(())
     });
     drop(gated);

@@ -11,7 +11,6 @@ use crate::frontend::capture::source::Ending;
 use crate::sys::guard::lock;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
@@ -121,16 +120,15 @@ impl Capture {
     /// # Errors
     /// None at present.
     pub fn finish_deleted(&self) -> Result<()> {
-        if let Some(folder) = self.finish_leaving_folder(self.context.options.timeout) {
+        if let Some(folder) = self.finish_leaving_folder() {
             folder.remove();
         }
         Ok(())
     }
 
-    /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory, and the limit on the
-    /// time without progress.
+    /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory.
     #[must_use]
-    pub fn finish_leaving_folder(&self, timeout: Duration) -> Option<UnusedFolder> {
+    pub fn finish_leaving_folder(&self) -> Option<UnusedFolder> {
         // The file has every commit of a mirror that is rebuilt from it.
         let is_rebuilt = self.shared.has_lost_mirror() && !self.has_left();
         if is_rebuilt {
@@ -140,7 +138,7 @@ impl Capture {
         // No cut can run before this returns, and the old rows must reach their stream's history.
         self.release(u64::MAX);
         // It reports that the file is gone.
-        drop(self.finish_within(timeout));
+        drop(self.finish());
         // The worker's last write of the state may have overtaken the first record.
         self.record_successor();
         let mirror = self.shared.mirror.get();
@@ -157,14 +155,6 @@ impl Capture {
         *lock(&self.folder_lock) = None;
         let is_sent = mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0);
         (is_sent || is_rebuilt).then(|| UnusedFolder(self.context.clone()))
-    }
-
-    /// Creates capture's directory again for [`Self::record_successor`], if the program has deleted it.
-    pub fn recreate_folder(&self) {
-        if !self.context.folder.exists() && self.context.file_in_place().is_some() {
-            // After a failure, a start asks which of the two databases to keep.
-            drop(self.context.lock());
-        }
     }
 
     /// Records at once that a new file has taken the name of this closed one. In an outage, [`Self::finish_deleted`]

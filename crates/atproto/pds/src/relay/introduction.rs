@@ -24,6 +24,8 @@ const TRACKED: &str = "relays.tracked";
 const PROBE_DELAYS_MS: [u64; 3] = [SETTLE_MS, 40_000, DIAL_MS];
 /// The pause from a probe to one that a subscription prompts.
 const PROBE_PAUSE: Backoff = Backoff { min: BUSY_MS, max: CRAWL_MS };
+/// A relay that fails this many lookups in a row is asked about no further erasure.
+const LOOKUP_ATTEMPTS: usize = 3;
 
 /// The values to store at the first startup that records relays. `urls` are the configured ones, and `has_sent` says
 /// whether this startup has added events, which are not inherited.
@@ -70,17 +72,16 @@ pub fn erased_accounts(state: &State) -> Vec<Account> {
     state.by_did_order().filter(|row| row.standing.erased && row.position().is_some()).cloned().collect()
 }
 
-/// The `erased` accounts whose status an announcement repeats, because the relay may have missed it. A relay counts
-/// every account that it hears of, so it is asked first. After a failed lookup, it is sent all the remaining ones.
+/// The `erased` accounts whose status an announcement repeats, because the relay shows that it has missed it. A relay
+/// counts every account that it hears of against its limit, so one that it may not know is never sent.
 pub fn missed_erasures(erased: &[Account], mut look_up: impl FnMut(&Account) -> Lookup) -> Vec<AccountId> {
     let mut missed = Vec::new();
-    let mut verdict = Verdict::Current;
     for row in erased {
-        if verdict != Verdict::Unknown {
-            verdict = Verdict::of(row.position(), [None; 2], &look_up(row));
-        }
-        if verdict != Verdict::Current {
-            missed.push(row.id);
+        let mut verdicts = (0..LOOKUP_ATTEMPTS).map(|_| Verdict::of(row.position(), [None; 2], &look_up(row)));
+        match verdicts.find(|verdict| *verdict != Verdict::Unknown) {
+            Some(Verdict::Current) => {}
+            Some(_) => missed.push(row.id),
+            None => break,
         }
     }
     missed

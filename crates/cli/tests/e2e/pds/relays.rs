@@ -510,8 +510,8 @@ fn relay_that_connects_unasked_hears_of_an_idle_account() {
 
 /// Regression: a relay that had missed an erasure kept the account, because announcements left erased accounts out.
 #[test]
-fn announcement_repeats_an_erasure_unless_the_relay_lacks_the_account() {
-    let cases = [(200, r#"{"active":true}"#, 1), (500, "{}", 1), (404, r#"{"error":"RepoNotFound"}"#, 0)];
+fn announcement_repeats_an_erasure_only_if_the_relay_has_the_account() {
+    let cases = [(200, r#"{"active":true}"#, 1), (500, "{}", 0), (404, r#"{"error":"RepoNotFound"}"#, 0)];
     thread::scope(|scope| {
         for (status, body, erasures) in cases {
             scope.spawn(move || {

@@ -9,8 +9,7 @@
 //! - `start`: what precedes the program; [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
 //! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
 //! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads;
-//!   `renames`: the old names that no start restores; `rotation`: which of two uploads goes first;
-//!   `successors`: the files that have replaced members
+//!   `renames`: the old names that no start restores; `rotation`: which of two uploads goes first
 //! - [`record`]: a directory's members and unfinished operations; `roster` keeps them current during a run
 //! - [`files`]: the rest of a directory, with `--files`
 //! - `gate`: the proxy that holds responses; [`supervisor`]: the program and its signals; `notices`, `stop_report`,
@@ -55,7 +54,6 @@ mod rotation;
 mod run;
 mod start;
 mod stop_report;
-mod successors;
 pub mod supervisor;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,7 @@
 //! Starts and ends the captures of real files.
 
+pub(crate) mod successors;
+
 use crate::arrival;
 use crate::driver::Host;
 use crate::error::{Error, Result};
@@ -10,7 +12,6 @@ use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
 use crate::rotation::Rotations;
-use crate::successors::{self, Root};
 use crate::tree::classify::{has_no_place_for_folder, has_stream, is_database};
 use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
@@ -27,6 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
+use successors::Root;
 
 /// A program that moves or deletes a database does so file by file, and fails if capture removes one first.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(50);

@@ -3,9 +3,9 @@
 //! A start sets aside a file that has replaced a database unseen, and brings the old rows back. Members end one at a
 //! time, and each end can wait out an outage. So the record covers all of them before the first end, and during each.
 
+use super::{Database, Registry};
 use crate::inventory::DirectoryRecord;
 use crate::machine::TICK_MS;
-use crate::member::{Database, Registry};
 use crate::tree::classify::{CAPTURE_SUFFIX, with_suffix};
 use crate::tree::files::{Files as _, OsFiles};
 use highwater_base::Lock as _;

@@ -5,7 +5,7 @@ use super::error::Error;
 use super::line;
 use super::listing::Listing;
 use super::past;
-use super::point::{Kind, Point, Run, tips_at};
+use super::point::{Kind, Point, Run, owner_record, tips_at};
 use super::record::{Reason, Record};
 use super::retention::HOUR_MS;
 use super::writer::Writer;
@@ -147,12 +147,6 @@ pub(super) fn manual_points_since(points: &[Point], time: Millis) -> Vec<Point> 
     let is_preferred =
         |point: &Point| point.kind == Kind::Manual && point.line_ended_at.is_none() && point.time >= time;
     points.iter().copied().filter(is_preferred).collect()
-}
-
-/// The newest record that made a writer of these points the owner. So a record takes effect with its writer's first
-/// point, and a restore to an earlier time follows the owner of that time.
-pub(super) fn owner_record(points: &[Point]) -> Option<Record> {
-    points.iter().filter(|point| !point.is_second()).filter_map(|point| point.record).max()
 }
 
 /// Whether a restore may have to take this point, although `owner` names the owner.

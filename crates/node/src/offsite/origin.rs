@@ -2,13 +2,13 @@
 //! deploy. A line's markers name its data directory, and the logs tell that directory from a disk clone.
 
 use super::bucket::Bucket;
-use super::choice::{is_shared, owner_record};
+use super::choice::is_shared;
 use super::comparison::{Writes, compare, is_ahead, is_only_heir};
 use super::error::Error;
 use super::hosts;
 use super::line;
 use super::listing::Listing;
-use super::point::{Kind, Point};
+use super::point::{Kind, Point, owner_record};
 use super::record::Reason;
 use super::source::Source;
 

@@ -9,7 +9,7 @@
 
 use super::branch;
 use super::bucket::{Bucket, POINTS};
-use super::choice::{owner, owner_record};
+use super::choice::owner;
 use super::comparison::{Writes, compare, is_ahead, is_only_heir};
 use super::error::Error;
 use super::hosts;
@@ -19,7 +19,7 @@ use super::origin::{
     find_last_own_line, find_left_out_directory, find_left_out_line, find_line_before_upgrade, find_line_of_directory,
     find_stopped_line,
 };
-use super::point::{Kind, Point, Run};
+use super::point::{Kind, Point, Run, owner_record};
 use super::record::{Reason, Record};
 use super::source::{Source, salt};
 use super::writer::{Line, Writer, history_name};

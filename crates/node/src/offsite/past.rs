@@ -3,33 +3,12 @@
 //! The records of that time decide, unless a later takeover corrects them. A takeover covers the earlier lines of its
 //! server too, but not a time at which that server was down and another had replaced it.
 
-use super::choice::owner_record;
 use super::line;
-use super::point::Point;
+use super::point::{Claim, Past, Point, owner_record};
 use super::record::{Reason, Record};
 use super::writer::Writer;
 use highwater_base::Millis;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// What only a restore to an earlier time needs to know of a point.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Past {
-    /// Its writer's record when it was written.
-    claim: Option<Claim>,
-    /// The number of the newest takeover by its writer, or by a line that descends from its own.
-    pub takeover: Option<u64>,
-    /// When its line was ended at this point, unless its server reported that it still ran. Later points leave it set.
-    replaced_at: Option<Millis>,
-}
-
-/// The fields in which the records of one writer differ.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Claim {
-    number: u64,
-    reason: Reason,
-    at: Millis,
-    next_takeover: Option<u64>,
-}
 
 /// Sets the [`Past`] of each point. `records` are all of the listing, in order.
 pub(super) fn apply_markers(points: &mut [Point], records: &[Record], markers: &BTreeSet<String>) {

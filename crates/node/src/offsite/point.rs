@@ -1,6 +1,5 @@
 //! Restore points, and how they follow each other. The names in one listing say all that this needs.
 
-use super::past::Past;
 use super::record::{Reason, Record};
 use super::writer::{Line, NUMBER_MAX, Writer, history_name};
 use crate::api::offsite::History;
@@ -237,4 +236,30 @@ pub(super) fn ranked(points: &[Point], own: History) -> History {
     let all = || points.iter().map(|point| point.run.history);
     let next = all().filter(|_| own.restores > 0).map(|other| other.restores + 1).fold(own.restores, u64::max);
     all().filter(|other| other.nonce == own.nonce).max().unwrap_or(History { restores: next, ..own })
+}
+
+/// What only a restore to an earlier time needs to know of a point.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Past {
+    /// Its writer's record when it was written.
+    pub claim: Option<Claim>,
+    /// The number of the newest takeover by its writer, or by a line that descends from its own.
+    pub takeover: Option<u64>,
+    /// When its line was ended at this point, unless its server reported that it still ran. Later points leave it set.
+    pub replaced_at: Option<Millis>,
+}
+
+/// The fields in which the records of one writer differ.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Claim {
+    pub number: u64,
+    pub reason: Reason,
+    pub at: Millis,
+    pub next_takeover: Option<u64>,
+}
+
+/// The newest record that made a writer of these points the owner. So a record takes effect with its writer's first
+/// point, and a restore to an earlier time follows the owner of that time.
+pub(super) fn owner_record(points: &[Point]) -> Option<Record> {
+    points.iter().filter(|point| !point.is_second()).filter_map(|point| point.record).max()
 }

@@ -4,13 +4,12 @@
 //! That is what makes a second writer, so the first server to see both gives those runs a second writer's line.
 
 use super::bucket::{Bucket, POINTS};
-use super::choice::owner_record;
 use super::error::Error;
 use super::hosts::{self, Arrival};
 use super::line;
 use super::listing::Listing;
 use super::ownership::hash;
-use super::point::{Kind, Point, last_of_each_run};
+use super::point::{Kind, Point, last_of_each_run, owner_record};
 use super::record::{Reason, Record};
 use super::writer::{Line, Writer};
 

@@ -34,6 +34,8 @@ fn in_an_outage(flags: &str) -> (Place, Gated) {
     let mut place = Place::new(Kind::Server);
     create(&place, FIRST, 1);
     create(&place, SECOND, 2);
+    // Its header is then newer than that of any new database, as in a file that has been in use.
+    stock_write(&place.path(SECOND), "CREATE TABLE u (n)");
     let gated = place.gated(&format!("URL data/ --timeout-s 600 {flags}"));
     confirm(&gated);
     place.set_down(true);

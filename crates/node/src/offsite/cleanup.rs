@@ -21,7 +21,7 @@ type Ages = BTreeMap<PackId, u64>;
 
 enum Task {
     Delete(String),
-    ReadManifest(Point),
+    ReadManifest(Box<Point>),
     /// The copies of one page.
     ReadPage(Vec<Range>),
     /// Every manifest has been read.
@@ -67,7 +67,7 @@ impl Cleanup {
         let expired_names = BTreeSet::from_iter(expired.iter().map(Point::name));
         let stays = |point: &Point| point.run.history == self.history && !expired_names.contains(&point.name());
         // Newest first, because those list the most copies of a page.
-        let reads = points.into_iter().rev().filter(stays).map(Task::ReadManifest);
+        let reads = points.into_iter().rev().filter(stays).map(Box::new).map(Task::ReadManifest);
         let deletions = expired.iter().map(|point| Task::Delete(point_name(point)));
         // A pass follows a successful round, which has made them useless.
         let folder = drafts::folder(self.history);

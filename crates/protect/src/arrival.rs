@@ -16,9 +16,10 @@ const COPY_WAIT_MAX: Duration = Duration::from_secs(30);
 const PATHS_MAX: usize = 200;
 
 /// Lets the copy of a folder finish before its database is captured. The copy may bring a capture folder along.
-pub(crate) fn await_folder(file: &Path, replaces_database: bool) {
+///
+/// The limits count from `started`, which all the databases of one examination share.
+pub(crate) fn await_folder(file: &Path, replaces_database: bool, started: Instant) {
     let (Some(folder), capture_folder) = (file.parent(), with_suffix(file, CAPTURE_SUFFIX)) else { return };
-    let started = Instant::now();
     let first_change = file.metadata().ok().map(|found| changed_at(&found));
     // A backup is being unpacked in place of a folder that the program has deleted, and SQLite does not use it yet.
     let is_restoring = || {

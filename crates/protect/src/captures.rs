@@ -288,6 +288,7 @@ impl Captures {
         if !is_lost || !host.remove_if_deleted(database)? {
             return Ok(None);
         }
+        host.await_folders(&[database.name.file.clone()].into());
         let restarted = host.start(&database.name.file);
         self.registry.rotations.settle(|| self.list());
         restarted

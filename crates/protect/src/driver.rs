@@ -5,12 +5,15 @@ use crate::error::{Error, Result};
 use crate::machine::{Decision, Input, Machine, Origin, Output};
 use crate::tree::Tree;
 use crate::tree::files::Files;
-use std::path::Path;
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
 
 /// Runs the captures and the program.
 pub(crate) trait Host {
     type Handle: Clone;
 
+    /// Lets the program finish copying or unpacking the folders of these new databases.
+    fn await_folders(&mut self, _files: &BTreeSet<PathBuf>) {}
     /// Captures a database that the program has created. It waits for no request. `None` if the file is gone, or
     /// may be a member that has just moved.
     fn start(&mut self, file: &Path) -> Result<Option<Self::Handle>>;
@@ -106,6 +109,10 @@ impl<F: Files, H: Host> Driver<F, H> {
                     tree.freed.remove(&member.file);
                 }
                 is_removed.then_some(Input::Removed(member.file))
+            }
+            (Output::AwaitFolders(files), _) => {
+                host.await_folders(&files);
+                None
             }
             (Output::Start(_), Some(tree)) if !machine.has_room() => return Err(too_many_databases(&tree.root)),
             (Output::Start(file), Some(tree)) => {

@@ -107,6 +107,8 @@ pub(crate) enum Output<H> {
     Wake(Member<H>),
     /// Results in `Removed` if its file is gone and closed.
     RemoveIfDeleted(Member<H>),
+    /// Precedes the starts of these files, because each start changes a folder and would prolong the next wait.
+    AwaitFolders(BTreeSet<PathBuf>),
     /// Results in `Joined` or `Vanished`.
     Start(PathBuf),
     /// Results in `Settled`.
@@ -276,6 +278,9 @@ impl<H: Clone> Machine<H> {
         // Before the starts, because a capture folder may have moved with its database.
         if changes.has_removal || may_have_closed || !changes.created.is_empty() {
             outputs.extend(self.awake().cloned().map(Output::RemoveIfDeleted));
+        }
+        if !changes.created.is_empty() {
+            outputs.push(Output::AwaitFolders(changes.created.clone()));
         }
         outputs.extend(changes.created.into_iter().map(Output::Start));
         outputs.push(Output::Settle(purpose));

@@ -157,6 +157,11 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
+    /// The members that a move or a copy of their folder could have brought to `file`.
+    fn namesakes(&self, file: &Path) -> Vec<Arc<Database>> {
+        self.databases.locked().iter().filter(|it| it.name.file.file_name() == file.file_name()).cloned().collect()
+    }
+
     fn remove(&self, database: &Arc<Database>) {
         let _recording = self.recording.locked();
         self.databases.locked().retain(|other| !Arc::ptr_eq(other, database));
@@ -173,8 +178,7 @@ struct Turn {
 impl ReplacementGuard for Turn {
     fn awaited_bytes(&self) -> Option<u64> {
         let registry = self.registry.upgrade()?;
-        let members = registry.databases.locked().clone();
-        registry.rotations.awaited_bytes(&self.name, &members)
+        registry.rotations.awaited_bytes(&self.name, || registry.databases.locked().clone())
     }
 }
 
@@ -300,15 +304,22 @@ impl Launcher {
 impl Host for Launcher {
     type Handle = Arc<Database>;
 
+    fn await_folders(&mut self, files: &BTreeSet<PathBuf>) {
+        let root = &self.directory.as_ref().expect("only a directory gains members").root;
+        let started = Instant::now();
+        for file in files {
+            let replaces_database = self.setup.has_predecessor(file);
+            let is_in_new_folder = file.parent().is_some_and(|folder| folder != root && arrival::is_new(folder));
+            if replaces_database || is_in_new_folder || !self.registry.namesakes(file).is_empty() {
+                arrival::await_folder(file, replaces_database, started);
+            }
+        }
+    }
+
     fn start(&mut self, file: &Path) -> Result<Option<Arc<Database>>> {
-        let mut namesakes = self.registry.databases.locked().clone();
-        namesakes.retain(|it| it.name.file.file_name() == file.file_name());
+        let namesakes = self.registry.namesakes(file);
         let replaces_database = self.setup.has_predecessor(file);
         let directory = self.directory.as_ref().expect("only a directory gains members");
-        let is_in_new_folder = file.parent().is_some_and(|folder| folder != directory.root && arrival::is_new(folder));
-        if replaces_database || is_in_new_folder || !namesakes.is_empty() {
-            arrival::await_folder(file, replaces_database);
-        }
         // The examination may have found it under its new name before the event of the move.
         let was_deferred = self.deferred.remove(file);
         if !was_deferred && has_stream(&OsFiles::default(), file) && namesakes.iter().any(|it| it.capture.has_left()) {

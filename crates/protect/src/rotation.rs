@@ -7,6 +7,7 @@
 use crate::renames::Captured;
 use highwater_base::Lock as _;
 use highwater_client::code::{Class, Coded as _};
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
@@ -80,9 +81,9 @@ impl Order {
     }
 }
 
-fn uploads<M: Captured>(members: &[Arc<M>]) -> impl Fn(&str) -> Upload {
-    let captures = BTreeMap::from_iter(members.iter().map(|member| (member.relative(), member.capture())));
-    move |name| match captures.get(name) {
+fn uploads<M: Captured>(members: Vec<Arc<M>>) -> impl Fn(&str) -> Upload {
+    let members = BTreeMap::from_iter(members.into_iter().map(|member| (member.relative().to_owned(), member)));
+    move |name| match members.get(name).map(|member| member.capture()) {
         None => Upload::Missing,
         Some(capture) if capture.is_file_replicated() => Upload::Replicated,
         Some(capture) => {
@@ -115,7 +116,7 @@ impl Rotations {
     pub fn settle<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) {
         let mut order = self.0.locked();
         if !order.moves.is_empty() || !order.arrivals.is_empty() || !order.replacements.is_empty() {
-            order.settle(uploads(&members()));
+            order.settle(uploads(members()));
         }
     }
 
@@ -126,8 +127,10 @@ impl Rotations {
     }
 
     /// The bytes that the uploads before `name` have left to send. `None` once it need not wait.
-    pub fn awaited_bytes<M: Captured>(&self, name: &str, members: &[Arc<M>]) -> Option<u64> {
-        self.0.locked().awaited_bytes(name, uploads(members))
+    pub fn awaited_bytes<M: Captured>(&self, name: &str, members: impl FnOnce() -> Vec<Arc<M>>) -> Option<u64> {
+        // Every replacement polls this, and most wait for no other name.
+        let upload = LazyCell::new(|| uploads(members()));
+        self.0.locked().awaited_bytes(name, |name| upload(name))
     }
 }
 

@@ -11,8 +11,12 @@ use crate::tree::files::{Files as _, OsFiles};
 use highwater_base::Lock as _;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
+
+/// The members whose files have been renamed, by their new paths.
+type Moved = BTreeMap<PathBuf, Arc<Database>>;
 
 /// The directory that was protected when the run began.
 pub(crate) struct Root {
@@ -37,26 +41,25 @@ pub(crate) fn record_all(registry: &Registry) {
         return;
     }
     let _recording = registry.recording.locked();
+    let moved = moved_members(registry);
     let mut departing = registry.databases.locked().clone();
     // A program that is deleting a capture folder fails if a file appears there.
     let has_state = |file: &Path| with_suffix(file, CAPTURE_SUFFIX).join("state.json").exists();
     departing.retain(|database| database.is_departing() && has_state(&database.name.file));
-    let new_paths = Vec::from_iter(departing.iter().map(|database| database.capture.current_path()));
-    let moves = departing.iter().zip(&new_paths).filter_map(|(it, new)| Some((&*it.name.file, new.as_deref()?)));
-    let moves = BTreeMap::from_iter(moves);
+    let moves = BTreeMap::from_iter(moved.iter().map(|(new, member)| (&*member.name.file, &**new)));
     // A rotated file is recorded under its new name first. After a kill in between, a start would otherwise keep the
     // database that has its old name and set the file aside, so that no name had its rows.
     let mut ordered = Vec::from_iter(&departing);
     ordered.sort_by_cached_key(|database| count_moves(&moves, &database.name.file));
     for database in ordered {
-        record_old_names(registry, &database.name.file);
+        record_old_names(registry, database, &moved);
         database.capture.record_successor();
     }
 }
 
 /// Runs `end`, which ends the capture of `database`, and records what the program replaces meanwhile.
 pub(crate) fn record_during<T>(registry: &Registry, database: &Database, end: impl FnOnce() -> T) -> T {
-    record_old_names(registry, &database.name.file);
+    record_old_names(registry, database, &moved_members(registry));
     let (running, ended) = channel::<()>();
     let follow = move || {
         while ended.recv_timeout(Duration::from_millis(TICK_MS)) == Err(RecvTimeoutError::Timeout) {
@@ -72,6 +75,13 @@ pub(crate) fn record_during<T>(registry: &Registry, database: &Database, end: im
     })
 }
 
+fn moved_members(registry: &Registry) -> Moved {
+    let mut members = registry.databases.locked().clone();
+    members.retain(|member| member.name.is_in_directory());
+    let paths = members.into_iter().filter_map(|member| Some((member.capture.current_path()?, member)));
+    paths.filter(|(path, member)| *path != member.name.file).collect()
+}
+
 /// How many renames lead on from `name`. Files that were swapped have no safe order.
 fn count_moves(moves: &BTreeMap<&Path, &Path>, name: &Path) -> usize {
     std::iter::successors(moves.get(name), |name| moves.get(**name)).take(moves.len()).count()
@@ -79,20 +89,17 @@ fn count_moves(moves: &BTreeMap<&Path, &Path>, name: &Path) -> usize {
 
 /// Records where the file that has replaced a member has come from. A start must find both halves of that rename, or
 /// neither.
-fn record_old_names(registry: &Registry, file: &Path) {
+fn record_old_names(registry: &Registry, replaced: &Database, moved: &Moved) {
+    let file = &replaced.name.file;
     if !file.exists() || registry.files.get().is_some() {
         return;
     }
     let mut old_names = registry.renames.old_names_of(file);
-    let members = registry.databases.locked().clone();
-    for member in members.iter().filter(|it| it.name.is_in_directory()) {
-        if member.name.file == file {
-            old_names.remove(&member.name.relative);
-        } else if member.capture.current_path().as_deref() == Some(file)
-            && let Some(departure) = member.capture.departure()
-        {
-            old_names.insert(member.name.relative.clone(), departure.end);
-        }
+    old_names.remove(&replaced.name.relative);
+    if let Some(member) = moved.get(file)
+        && let Some(departure) = member.capture.departure()
+    {
+        old_names.insert(member.name.relative.clone(), departure.end);
     }
     DirectoryRecord::add_old_names(file, old_names);
 }

@@ -1,6 +1,7 @@
 //! The calls for Linux.
 
 use super::Watch;
+use super::mount_table::MountTable;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal, WaitOptions};
@@ -128,6 +129,7 @@ pub(crate) struct Watcher {
     directories: HashMap<i32, PathBuf>,
     /// The paths that are reported once. Hard links share their watch.
     awaited: HashMap<i32, BTreeSet<PathBuf>>,
+    mounts: MountTable,
 }
 
 impl Watcher {
@@ -136,7 +138,7 @@ impl Watcher {
 
     pub(crate) fn new() -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        Ok(Self { events, directories: HashMap::new(), awaited: HashMap::new() })
+        Ok(Self { events, directories: HashMap::new(), awaited: HashMap::new(), mounts: MountTable::open() })
     }
 
     pub(crate) fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
@@ -161,15 +163,22 @@ impl Watcher {
 
     /// Whether no event waits for [`Self::changed`].
     pub(crate) fn is_quiet(&self) -> bool {
-        rustix::io::ioctl_fionread(&self.events) == Ok(0)
+        rustix::io::ioctl_fionread(&self.events) == Ok(0) && self.mounts.is_quiet()
     }
 
     /// The paths that have changed since the last call. `None` if any may have.
     pub(crate) fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
-        self.read_events(|_| {}, |_, _| {})
+        // A watch stays on the folder that a mount has covered, so writes to the new one would pass unseen.
+        let mut mounted = self.mounts.changes();
+        mounted.retain(|point| self.directories.values().any(|folder| point.parent() == Some(folder)));
+        let mut changed = self.read_events(|_| {}, |_, _| {})?;
+        if let Some(changed) = &mut changed {
+            changed.append(&mut mounted);
+        }
+        Ok(changed)
     }
 
-    /// Like [`Self::changed`], and calls `on_close` for each file that a writer has closed, and `on_move` with the
+    /// Like [`Self::changed`] without the mounts, and calls `on_close` for each file that a writer has closed, and `on_move` with the
     /// old and the new path of a rename.
     pub(crate) fn read_events(
         &mut self,

@@ -2,12 +2,14 @@
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod linux;
+mod mount_table;
 // Compiled everywhere, so that every build type-checks it.
 #[cfg_attr(all(target_os = "linux", not(feature = "portable")), expect(dead_code))]
 mod portable;
 
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 pub use linux::*;
+pub(crate) use mount_table::MountTable;
 #[cfg(any(not(target_os = "linux"), feature = "portable"))]
 pub use portable::*;
 

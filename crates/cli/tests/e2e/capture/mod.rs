@@ -21,6 +21,8 @@ mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod idle;
 #[cfg(target_os = "linux")]
+mod mounts;
+#[cfg(target_os = "linux")]
 mod moved_folders;
 #[cfg(target_os = "linux")]
 mod moves;

@@ -51,6 +51,7 @@ fn writer_without_a_busy_timeout_waits_for_a_comparison_and_does_not_fail() {
         ("DELETE", "journal_mode = MEMORY", true),
         ("DELETE", "journal_mode = DELETE", true),
         ("WAL", "locking_mode = EXCLUSIVE", true),
+        ("DELETE", "journal_mode = DELETE", false),
         ("DELETE", "journal_mode = TRUNCATE", false),
         ("DELETE", "journal_mode = PERSIST", false),
     ] {

@@ -84,6 +84,13 @@ impl Files for OsFiles {
         }
     }
 
+    fn lease_next_journal(&self) -> io::Result<Option<Guard>> {
+        #[cfg(target_os = "linux")]
+        return super::next_journal::lease(&self.database);
+        #[cfg(not(target_os = "linux"))]
+        Err(ErrorKind::Unsupported.into())
+    }
+
     fn try_exclude(&self) -> Option<Guard> {
         let file = LockFile::open(&self.database).ok()?;
         file.try_lock(Access::Exclusive, EXCLUSIVE).ok()?.then(|| Box::new(file) as _)

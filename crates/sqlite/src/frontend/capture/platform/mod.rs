@@ -1,4 +1,4 @@
-//! Every system call that a running capture makes on the program's files. None of them writes.
+//! Every system call that a running capture makes on the program's files. None of them writes to one.
 //!
 //! Production uses [`OsFiles`]. The simulation in `source/tests` has files in memory.
 
@@ -7,6 +7,8 @@ mod files;
 #[cfg(target_os = "linux")]
 mod inotify;
 mod interface;
+#[cfg(target_os = "linux")]
+mod next_journal;
 pub(super) mod os;
 pub(super) mod processes;
 mod read_only;

@@ -1,7 +1,7 @@
 //! Makes writers wait for a comparison that cannot finish beside them.
 //!
 //! One of SQLite's locks fails a statement that has no busy timeout. So this prefers a lease, which only delays the
-//! writer's next open of a file, and takes a lock only if the writer never closes one.
+//! writer's next open of a file, and takes a lock only if the writer never opens one.
 
 use super::Source;
 use super::slots::Slots;
@@ -23,13 +23,15 @@ pub(super) struct Sighting {
     wal: Option<Identity>,
     journal: Option<Version>,
     database_closes: u64,
+    journal_deletions: u64,
 }
 
 impl Sighting {
     pub fn of(source: &Source) -> io::Result<Self> {
         let journal = source.files.version(Part::Journal)?;
         let reader = source.reader();
-        Ok(Self { wal: reader.wal_file().map(|wal| wal.id()), journal, database_closes: reader.database_closes })
+        let wal = reader.wal_file().map(|wal| wal.id());
+        Ok(Self { wal, journal, database_closes: reader.database_closes, journal_deletions: reader.journal_deletions })
     }
 }
 
@@ -64,10 +66,17 @@ impl<'a> Pause<'a> {
         } else {
             None
         };
-        match reopened.and_then(|part| await_lease(source, part)) {
-            Some(lease) => Ok(Some(Self::Lease { _held: lease })),
-            None => Self::lock(source),
+        if let Some(lease) = reopened.and_then(|part| await_lease(source, part)) {
+            return Ok(Some(Self::Lease { _held: lease }));
         }
+        // SQLite's default mode, which has no busy timeout by default either. It gets no lock while leases work.
+        if !is_wal_mode
+            && now.journal_deletions > earlier.journal_deletions
+            && let Ok(lease) = source.files.lease_next_journal()
+        {
+            return Ok(lease.map(|lease| Self::Lease { _held: lease }));
+        }
+        Self::lock(source)
     }
 
     fn lock(source: &'a Source) -> io::Result<Option<Self>> {

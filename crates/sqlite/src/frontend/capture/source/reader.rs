@@ -93,6 +93,7 @@ pub(crate) struct Reader {
     pub(super) has_accepted_lock: bool,
     /// How often a descriptor that could write the database was closed.
     pub database_closes: u64,
+    pub(super) journal_deletions: u64,
     /// The database file has been written since the reader began.
     pub(super) has_seen_write: bool,
     /// A comparison has given up waiting for the program.
@@ -136,6 +137,7 @@ impl Reader {
             kept_dot_lock: None,
             has_accepted_lock: false,
             database_closes: 0,
+            journal_deletions: 0,
             has_seen_write: false,
             has_stalled: false,
             page_size: 0,
@@ -503,6 +505,7 @@ impl Reader {
 
     fn end_journal(&mut self) -> io::Result<()> {
         let Some(journal) = self.journal.take() else { return Ok(()) };
+        self.journal_deletions += 1;
         let Some(mut changes) = journal.end(self.counter)? else { return Ok(()) };
         self.counter = self.counter.wrapping_add(1);
         self.is_counter_checked = false;

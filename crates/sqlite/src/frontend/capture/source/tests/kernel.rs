@@ -90,6 +90,8 @@ pub struct World {
     pub catcher: Catcher,
     /// How many leases capture has got.
     pub leases: u32,
+    /// How many empty journals it has created for one.
+    pub created_journals: u32,
     this: Weak<Mutex<World>>,
 }
 
@@ -170,6 +172,7 @@ impl Kernel {
                 random: SplitMix::new(!seed),
                 catcher: Catcher::default(),
                 leases: 0,
+                created_journals: 0,
                 this: this.clone(),
             })
         });
@@ -234,6 +237,27 @@ impl Files for Kernel {
         world.disk.inode(part).lease = Arc::downgrade(&guard);
         world.leases += 1;
         Ok(Some(Box::new(guard)))
+    }
+
+    fn lease_next_journal(&self) -> io::Result<Option<Guard>> {
+        const ATTEMPTS: u32 = 100;
+        for _ in 0..ATTEMPTS {
+            let mut world = call(&self.world, "lease_next_journal");
+            if !world.schedule.has_leases {
+                return Err(io::ErrorKind::Unsupported.into());
+            }
+            // The kernel keeps the directory locked until it has reported a deletion.
+            let is_in_call = matches!(world.program.steps.front(), Some(Step::Report(_)));
+            if !is_in_call && !world.disk.names.contains_key(&Part::Journal) {
+                let (guard, disk) = (Arc::new(()), &mut world.disk);
+                disk.names.insert(Part::Journal, disk.inodes.len());
+                disk.inodes.push(Inode { lease: Arc::downgrade(&guard), ..Inode::default() });
+                disk.events.push(Event::Created(Part::Journal));
+                world.created_journals += 1;
+                return Ok(Some(Box::new(guard)));
+            }
+        }
+        Ok(None)
     }
 
     fn try_exclude(&self) -> Option<Guard> {

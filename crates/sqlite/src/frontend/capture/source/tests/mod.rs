@@ -194,6 +194,7 @@ struct Coverage {
     /// Comparisons that read only named pages.
     partial_comparisons: u32,
     leases: u32,
+    created_journals: u32,
     kills: u32,
 }
 
@@ -205,6 +206,7 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
         coverage.transactions += run.transactions;
         coverage.partial_comparisons += run.comparisons - run.scans;
         coverage.leases += run.kernel.world().leases;
+        coverage.created_journals += run.kernel.world().created_journals;
         coverage.kills += run.kernel.world().program.kills;
     }
     assert!(coverage.kills > 100);
@@ -223,7 +225,8 @@ fn private_wal_index_is_followed_in_any_interleaving() {
 
 #[test]
 fn deleted_journals_are_followed_in_any_interleaving() {
-    assert!(simulate_all(&[Mode::Delete]).partial_comparisons > 200);
+    let coverage = simulate_all(&[Mode::Delete]);
+    assert!(coverage.partial_comparisons > 200 && coverage.created_journals > 0);
 }
 
 #[test]

@@ -172,6 +172,8 @@ impl Program {
         disk.trace.push(step.describe());
         let mut event = None;
         match step {
+            // Capture has created it since the transaction began.
+            Step::Create(Journal, _) if disk.names.contains_key(&Journal) => {}
             Step::Create(part, bytes) => {
                 disk.names.insert(part, disk.inodes.len());
                 disk.inodes.push(Inode::default());

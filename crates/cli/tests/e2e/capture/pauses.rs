@@ -248,3 +248,29 @@ fn new_database_that_is_found_in_a_transaction_without_a_journal_is_not_called_p
         wait_for("the verdict", || (place.run("status data --check").status == 0).then_some(()));
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_with_an_unused_page_is_replicated() {
+    const ORPHAN_A_TABLE: &str = "CREATE TABLE u (n); PRAGMA writable_schema = ON; \
+        DELETE FROM sqlite_master WHERE name = 'u'; PRAGMA writable_schema = RESET";
+    for is_backup in [false, true] {
+        let place = Place::new(Kind::Folder);
+        create(&place, FILE, 1);
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        let written = place.path(if is_backup { "backup.db" } else { FILE });
+        if is_backup {
+            fs::copy(place.path(FILE), &written).unwrap();
+        }
+        Connection::open(&written)
+            .unwrap()
+            .execute_batch(&format!("{NO_JOURNAL}; {ORPHAN_A_TABLE}; {}", insert(2)))
+            .unwrap();
+        if is_backup {
+            fs::rename(written, place.path(FILE)).unwrap();
+        }
+        confirm(&gated);
+        assert_eq!(place.restored("URL/a.db"), "1,2", "backup: {is_backup}");
+    }
+}

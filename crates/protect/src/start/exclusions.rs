@@ -172,8 +172,11 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
     if contact != Contact::Failed
         && let Ok(mut stored) = list(config, catalog, Duration::ZERO)
     {
-        // A bucket that is not mounted looks empty, and only the start of such a database notices that.
-        stored.extend(captured.map(|name| (name.into(), PathKind::Database)));
+        // A bucket that is not mounted looks empty, and only the start of such a database notices that. With `--adopt`
+        // that start would upload it instead.
+        if stored.is_empty() && !config.options.adopt {
+            stored.extend(captured.map(|name| (name.into(), PathKind::Database)));
+        }
         return Ok(Known::Listed(stored, last));
     }
     // Only a directory with a captured database starts in an outage.

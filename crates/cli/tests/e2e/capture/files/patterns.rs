@@ -270,3 +270,25 @@ fn a_pattern_that_misses_a_path_created_after_the_start_is_named_once() {
         }
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn what_only_another_url_has_stored_is_left_out() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/private/key", "secret");
+    stock_write(&place.path("data/private/tokens.db"), CREATE);
+    place.sql("URL-trial data/", "data/app.db", CREATE).ok();
+    place.run("protect --files --adopt --exclude data/private URL data/ -- true").ok();
+    assert_eq!(listed(&place, "URL"), "app.db");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_database_whose_stream_was_deleted_is_left_out() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL data/", "data/app.db", CREATE).ok();
+    place.sql("URL data/", "data/tokens.db", CREATE).ok();
+    place.run("db delete URL/tokens.db --yes").ok();
+    place.run("protect --exclude data/tokens.db URL data/ -- true").ok();
+    assert_eq!(listed(&place, "URL"), "app.db");
+}

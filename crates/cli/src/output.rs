@@ -4,13 +4,15 @@
 //! `println!` and `eprintln!` replace the standard ones throughout the program.
 
 use anyhow::Result;
+use highwater_base::Lock as _;
 use serde::Serialize;
 use std::io::{IsTerminal as _, Write as _};
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 macro_rules! println {
-    () => { std::println!() };
-    ($($format:tt)+) => { std::println!("{}", $crate::output::escape_message(&format!($($format)+))) };
+    () => { println!("") };
+    ($($format:tt)+) => { $crate::output::line_or_exit(&$crate::output::escape_message(&format!($($format)+))) };
 }
 
 macro_rules! eprintln {
@@ -25,6 +27,43 @@ mod progress;
 pub use progress::Progress;
 
 static IS_ONE_LINE: AtomicBool = AtomicBool::new(false);
+
+/// What a failed write to standard output does.
+enum OnFailure {
+    Stop,
+    /// With the first failure, which is reported at the end.
+    Continue(Option<std::io::Error>),
+}
+
+static ON_FAILURE: Mutex<OnFailure> = Mutex::new(OnFailure::Stop);
+
+/// Runs a command to its end even if its report cannot be printed, so that `| head` leaves no change half done.
+pub(crate) fn finish_regardless(command: impl FnOnce() -> Result<()>) -> Result<()> {
+    *ON_FAILURE.locked() = OnFailure::Continue(None);
+    let result = command();
+    match std::mem::replace(&mut *ON_FAILURE.locked(), OnFailure::Stop) {
+        OnFailure::Continue(Some(error)) => result.and(Err(error.into())),
+        _ => result,
+    }
+}
+
+fn line(text: &str) -> std::io::Result<()> {
+    let Err(error) = writeln!(std::io::stdout().lock(), "{text}") else { return Ok(()) };
+    match &mut *ON_FAILURE.locked() {
+        OnFailure::Stop => Err(error),
+        OnFailure::Continue(first) => {
+            first.get_or_insert(error);
+            Ok(())
+        }
+    }
+}
+
+/// The panic is that of the standard `println!`, which `exit` turns into a quiet end if the reader is gone.
+pub(crate) fn line_or_exit(text: &str) {
+    if let Err(error) = line(text) {
+        panic!("failed printing to stdout: {error}");
+    }
+}
 
 /// From now on those macros escape line breaks too, so that no name in a message can forge a line.
 pub fn keep_messages_on_one_line() {
@@ -74,16 +113,14 @@ pub fn data(bytes: &[u8]) -> Result<()> {
 pub fn json(value: &impl Serialize) -> Result<()> {
     // Raw values may have whitespace between their tokens, where an escape would be invalid.
     let text = escape_lines(&serde_json::to_string(value)?.replace('\r', " "));
-    writeln!(std::io::stdout().lock(), "{text}")?;
-    Ok(())
+    Ok(line(&text)?)
 }
 
 /// Prints lines of a name and a value, the values aligned.
 pub fn table(rows: &[(&str, String)]) -> Result<()> {
     let width = rows.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-    let mut out = std::io::stdout().lock();
     for (name, value) in rows {
-        writeln!(out, "{:width$}  {}", escape(name), escape(&crate::secrets::hide_in_urls(value)))?;
+        line(&format!("{:width$}  {}", escape(name), escape(&crate::secrets::hide_in_urls(value))))?;
     }
     Ok(())
 }

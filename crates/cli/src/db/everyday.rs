@@ -86,7 +86,14 @@ pub(super) fn retention(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let subject = resolve(operand, Prefer::Path, nodes)?;
+    let advise = |error| {
+        if window.is_some() && operand.path.is_dir() && exit::is(&error, Status::NotFound) {
+            exit::with_advice(&error, "To set the window of later databases, start `protect` with --retention")
+        } else {
+            error
+        }
+    };
+    let subject = resolve(operand, Prefer::Path, nodes).map_err(advise)?;
     if subject.is_directory && window.is_some() && !subject.members.is_empty() {
         eprintln!("highwater: this covers the databases that exist now; `protect --retention` also covers later ones");
         if subject.has_files {

@@ -52,6 +52,19 @@ use local::{absolute, connect_options};
 
 /// Runs one command.
 pub fn run(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
+    match command {
+        // These change nothing at the URL or have no end, so they stop once their output is closed.
+        DbCommand::Status { .. }
+        | DbCommand::List { .. }
+        | DbCommand::History { .. }
+        | DbCommand::Verify { .. }
+        | DbCommand::Follow { .. }
+        | DbCommand::Exec(_) => dispatch(command, nodes),
+        _ => crate::output::finish_regardless(|| dispatch(command, nodes)),
+    }
+}
+
+fn dispatch(command: DbCommand, nodes: Option<Nodes>) -> Result<()> {
     let client = connect_options(nodes.as_ref());
     let nodes = nodes.as_ref();
     check_bucket(&command)?;

@@ -24,10 +24,13 @@ pub(super) fn add_trouble(account: &str, trouble: &Trouble, list: &mut List) {
     if let count @ 1.. = trouble.dead_letters {
         let expiry = trouble.dead_letters_expire_at.map_or(String::new(), |at| {
             let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(at.0));
-            format!(", which begin to expire at {time}")
+            format!(", which {} at {time}", if count == 1 { "expires" } else { "begin to expire" })
         });
-        let message =
-            format!("the {queue} holds {count} dead letters{expiry}. Fix their cause and redrive them, or delete them");
+        let message = if count == 1 {
+            format!("the {queue} holds 1 dead letter{expiry}. Fix its cause and redrive it, or delete it")
+        } else {
+            format!("the {queue} holds {count} dead letters{expiry}. Fix their cause and redrive them, or delete them")
+        };
         let command = for_account(&format!("highwater queue redrive {name}"), account);
         list.add_with_command(&kind::DEAD_LETTERS, queue.clone(), message, command);
     }

@@ -97,7 +97,7 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
         } else if inventory.has_excluded_database {
             "every database is protected, except those that --exclude leaves out"
         } else if rows.is_empty() {
-            "the files are protected, and there is no database"
+            "the files are protected, and this directory has no database"
         } else {
             "every database is protected"
         };

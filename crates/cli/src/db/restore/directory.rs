@@ -119,11 +119,11 @@ pub(super) fn restore(
         && !is_not_found
         && (report.paths > 0 || databases.is_empty())
     {
-        println!(
-            "{} holds {}",
-            root.display(),
-            counted(report.paths.saturating_sub(report.problems.len()), "other stored path")
-        );
+        match report.paths.saturating_sub(report.problems.len()) {
+            0 => println!("{} holds no other stored file", root.display()),
+            1 => println!("{} holds 1 other stored file or folder", root.display()),
+            count => println!("{} holds {count} other stored files and folders", root.display()),
+        }
     }
     let report = report.unwrap_or_default();
     match (failed, selected.len()) {

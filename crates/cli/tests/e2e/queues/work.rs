@@ -44,7 +44,7 @@ fn a_failure_backs_off_unless_the_queue_sets_a_delay() {
     ProcessOutput::of(&mut queue(&server, "work q --until-empty -- false"), b"").ok();
     assert_eq!(api.get("queues/q/stats")["dead"], 1);
     let status = highwater(["status", &api.url]).ok();
-    assert!(status.contains("the queue q holds 1 dead letters, which begin to expire at 2"), "{status}");
+    assert!(status.contains("the queue q holds 1 dead letter, which expires at 2"), "{status}");
 }
 
 #[test]

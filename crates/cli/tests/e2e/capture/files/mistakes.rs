@@ -5,6 +5,9 @@ use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, Running, WAL_MODE, insert, replace_folder};
 use crate::content::stock_write;
 use crate::fixture::wait_for;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 #[test]
@@ -188,4 +191,39 @@ fn a_window_that_does_not_apply_is_named() {
     place.sql("URL data/", "data/b.db", CREATE).fails(0, &["b.db gets 1 day of history"]);
     place.run("db retention URL 40d --yes").ok();
     place.run("db retention data 90d").fails(1, &["the stream keeps its window"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_closed_or_full_output_leaves_no_change_half_done() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/photo", "tea");
+    stock_write(&place.path("data/a.db"), CREATE);
+    place.sql("--files URL data/", "data/b.db", CREATE).ok();
+    let status = |line: &str, out: OwnedFd| place.command(line).stdout(out).output().unwrap().status.code();
+    let closed = || {
+        let (reader, writer) = UnixStream::pair().unwrap();
+        reader.shutdown(Shutdown::Both).unwrap();
+        OwnedFd::from(writer)
+    };
+    assert_eq!(status("restore URL copy/", closed()), Some(141));
+    assert_eq!(read(&place, "copy/photo").unwrap(), "tea");
+    assert!(place.path("copy/a.db").exists() && place.path("copy/b.db").exists());
+    if cfg!(target_os = "linux") {
+        let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
+        assert_eq!(status("restore URL other/", full.into()), Some(1));
+        assert_eq!(read(&place, "other/photo").unwrap(), "tea");
+    }
+    assert_eq!(status("db retention data/ 30d", closed()), Some(141));
+    for name in ["a.db", "b.db"] {
+        assert!(place.run(&format!("db retention URL/{name}")).ok().contains("30"), "{name}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_window_for_a_directory_that_stores_nothing_names_the_flag() {
+    let place = Place::new(Kind::Folder);
+    place.run("protect URL data/ -- true").ok();
+    place.run("db retention data/ 7d").fails(3, &["--retention"]);
 }

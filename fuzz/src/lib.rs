@@ -480,7 +480,7 @@ fn pds_relay(data: &[u8]) {
         let record = Record { at: state.newest, entries: vec![Entry::Fact(Fact::ServerValue(value))] };
         state.apply(&record).expect("any value can be stored");
     };
-    let kinds = ["", "-cursor", "-future", "-exempt", "-stall", "-audit"];
+    let kinds = ["", "-cursor", "-future", "-exempt", "-stall", "-audit", "-erasures"];
     let names = kinds.map(|kind| format!("once.relay{kind}.{URL}"));
     for name in names.into_iter().chain([format!("relay.{URL}"), format!("once.relay-lacks.{URL}#1")]) {
         let mut state = highwater_pds::State::default();

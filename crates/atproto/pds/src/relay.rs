@@ -7,6 +7,7 @@
 pub mod audit;
 mod cursors;
 pub mod delivery;
+pub mod erasures;
 pub mod health;
 pub mod introduction;
 pub mod rollback;

@@ -3,6 +3,7 @@
 //! A cursor also passes the events that a relay drops or skips, so only `getRepoStatus` shows that a commit arrived.
 
 use super::delivery::Lookup;
+use super::erasures::Erasures;
 use super::rollback::Commit;
 use super::stored::{self, Entry};
 use super::{BUSY_MS, CRAWL_MS};
@@ -57,6 +58,7 @@ pub struct Audit {
     reports_revs: bool,
     failures: u32,
     look_up_from: u64,
+    pub(super) erasures: Erasures,
 }
 
 fn progress_name(url: &str) -> String {
@@ -87,6 +89,7 @@ impl Audit {
             scanned,
             started_after: Some(scanned),
             is_interrupted: progress.is_some_and(|entry| entry.word == "differs"),
+            erasures: Erasures::load(state, url),
             ..Self::default()
         }
     }
@@ -106,6 +109,7 @@ impl Audit {
             let entry = Entry { word: "rev", number: rev.bits() };
             values.extend(stored::change(state, lacking_name(url, account.0), entry));
         }
+        values.extend(self.erasures.unstored(state, url));
         values
     }
 
@@ -190,11 +194,18 @@ impl Audit {
         Some(after + 1..=self.scanned)
     }
 
-    /// Every account is about to be announced, which replaces the events up to `newest`.
-    pub fn restart_after(&mut self, newest: u64) {
+    /// The accounts are about to be announced, which replaces the events so far. That leaves out the erased ones, so
+    /// they are compared.
+    pub fn restart(&mut self, state: &State) {
         self.accounts.clear();
-        self.scanned = newest;
+        self.scanned = state.sequence.durable;
         self.started_after = None;
+        self.erasures = Erasures::starting_at(state, AccountId(0));
+    }
+
+    /// The comparison of the erased accounts.
+    pub fn erasures(&mut self) -> &mut Erasures {
+        &mut self.erasures
     }
 
     /// Every active account has been sent again, and is compared once the cursor has passed that.

@@ -7,7 +7,6 @@
 //! read nothing. The subscriber may still be a stranger, so those probes back off.
 
 use super::cursors;
-use super::delivery::{Lookup, Verdict};
 use super::health::Check;
 use super::stored::{self, Entry};
 use super::{BUSY_MS, CRAWL_MS, DIAL_MS, Local, SETTLE_MS};
@@ -24,8 +23,6 @@ const TRACKED: &str = "relays.tracked";
 const PROBE_DELAYS_MS: [u64; 3] = [SETTLE_MS, 40_000, DIAL_MS];
 /// The pause from a probe to one that a subscription prompts.
 const PROBE_PAUSE: Backoff = Backoff { min: BUSY_MS, max: CRAWL_MS };
-/// A relay that fails this many lookups in a row is asked about no further erasure.
-const LOOKUP_ATTEMPTS: usize = 3;
 
 /// The values to store at the first startup that records relays. `urls` are the configured ones, and `has_sent` says
 /// whether this startup has added events, which are not inherited.
@@ -64,27 +61,6 @@ fn rank(row: &Account) -> impl Ord + use<> {
 #[must_use]
 pub fn first_account(state: &State) -> Option<AccountId> {
     hosted(state).min_by_key(|row| rank(row)).map(|row| row.id)
-}
-
-/// The accounts whose erasure was announced.
-#[must_use]
-pub fn erased_accounts(state: &State) -> Vec<Account> {
-    state.by_did_order().filter(|row| row.standing.erased && row.position().is_some()).cloned().collect()
-}
-
-/// The `erased` accounts whose status an announcement repeats, because the relay shows that it has missed it. A relay
-/// counts every account that it hears of against its limit, so one that it may not know is never sent.
-pub fn missed_erasures(erased: &[Account], mut look_up: impl FnMut(&Account) -> Lookup) -> Vec<AccountId> {
-    let mut missed = Vec::new();
-    for row in erased {
-        let mut verdicts = (0..LOOKUP_ATTEMPTS).map(|_| Verdict::of(row.position(), [None; 2], &look_up(row)));
-        match verdicts.find(|verdict| *verdict != Verdict::Unknown) {
-            Some(Verdict::Current) => {}
-            Some(_) => missed.push(row.id),
-            None => break,
-        }
-    }
-    missed
 }
 
 /// What is stored about a relay.

@@ -1,6 +1,7 @@
 //! Runs the relay decisions against a model of indigo, with seeded writes, outages, strangers and restarts.
 
 mod audits;
+mod erasures;
 mod gaps;
 mod outages;
 mod restarts;
@@ -60,6 +61,8 @@ struct Relay {
     revs: BTreeMap<u64, Tid>,
     /// The accounts whose events it drops, because it cannot resolve their DIDs.
     unresolved: BTreeSet<u64>,
+    /// The accounts for which `getRepoStatus` fails.
+    failing: BTreeSet<u64>,
     /// What `getRepoStatus` returns in place of the truth.
     lookup: Option<Lookup>,
 }
@@ -228,6 +231,20 @@ impl World {
     fn tick_server(&mut self) {
         self.with_response(Self::tick_with);
         self.audit();
+        self.compare_erasure();
+    }
+
+    fn compare_erasure(&mut self) {
+        let now = self.local().now;
+        let Some(account) = self.health.erasure_to_look_up(now) else { return };
+        self.requests += 1;
+        let lookup = self.repo_status(account);
+        if self.health.audit().erasures().looked_up(now, account, &lookup) {
+            assert!(!self.is_idle, "seed {}: an erasure after an idle startup", self.seed);
+            self.send(account.0, false);
+            self.health.audit().erasures().repeated(account);
+        }
+        self.store();
     }
 
     fn audit(&mut self) {
@@ -250,8 +267,14 @@ impl World {
     }
 
     fn repo_status(&self, account: AccountId) -> Lookup {
-        if matches!(self.relay.condition, Condition::Down | Condition::Removed | Condition::WithoutMethods) {
+        if matches!(self.relay.condition, Condition::Down | Condition::Removed | Condition::WithoutMethods)
+            || self.relay.failing.contains(&account.0)
+        {
             return Lookup::Failed(String::new());
+        }
+        let is_erased = self.state.accounts.get(&account).is_some_and(|row| row.standing.erased);
+        if is_erased && self.events[..self.relay.handled].iter().any(|event| event.0 == account.0) {
+            return Lookup::Inactive(Some("deleted".into()));
         }
         let held = self.relay.revs.get(&account.0).map_or(Lookup::NotFound, |rev| Lookup::Active(Some(*rev)));
         self.relay.lookup.clone().unwrap_or(held)
@@ -297,7 +320,7 @@ impl World {
             return;
         }
         if self.health.take_introduction(self.joins) {
-            self.health.audit().restart_after(local.seq);
+            self.health.audit().restart(&self.state);
             self.relay.announcements += 1;
             assert!(
                 self.relay.cursor > 0 && self.relay.announcements == 1,

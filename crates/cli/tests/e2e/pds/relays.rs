@@ -1,6 +1,7 @@
 //! Tests when the PDS sends crawl requests, which ask a relay to subscribe to its firehose, and how it reports the
 //! results. Also tests the warning about the relay budget, the number of events that a relay reads per hour.
 
+mod erasures;
 mod restarts;
 
 use super::{create, operate};
@@ -506,31 +507,6 @@ fn relay_that_connects_unasked_hears_of_an_idle_account() {
     relay.respond_with(200, r#"{"status":"active","seq":4}"#);
     read_until(&mut socket, "#identity");
     read_until(&mut socket, &account.did);
-}
-
-/// Regression: a relay that had missed an erasure kept the account, because announcements left erased accounts out.
-#[test]
-fn announcement_repeats_an_erasure_only_if_the_relay_has_the_account() {
-    let cases = [(200, r#"{"active":true}"#, 1), (500, "{}", 0), (404, r#"{"error":"RepoNotFound"}"#, 0)];
-    thread::scope(|scope| {
-        for (status, body, erasures) in cases {
-            scope.spawn(move || {
-                let (folder, relay) = (folder(), Relay::start());
-                *relay.repo_response.lock().expect("intact") = (status, body.to_owned());
-                let mut server = start_with_relay(folder.path(), &relay, false);
-                server.restart();
-                let [_, erased] = [create(&server, &[]), create(&server, &[])];
-                operate(&server, &["account", "erase", &erased.did, "--yes"]);
-                let mut socket = subscribe(&server, "?cursor=7");
-                relay.respond_with(200, r#"{"status":"active","seq":7}"#);
-                read_until(&mut socket, "#sync");
-                assert_eq!(super::newest(&server), 10 + erasures, "{body}");
-                if erasures > 0 {
-                    read_until(&mut subscribe(&server, "?cursor=7"), "deleted");
-                }
-            });
-        }
-    });
 }
 
 /// Regression: after a restart, the problem of a relay that had reconnected and caught up stayed until a write.

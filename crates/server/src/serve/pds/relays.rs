@@ -144,6 +144,7 @@ impl Relays {
                 while this.host.ended().is_none() {
                     this.tick(relay, &context);
                     this.audit(relay, &context);
+                    this.compare_erasure(relay);
                     std::thread::sleep(TICK);
                 }
             });
@@ -280,16 +281,11 @@ impl Relays {
             relay = relay.url,
             "a relay is new or has missed events; announcing the accounts"
         );
-        let newest = self.host.state(|state| state.sequence.durable);
-        relay.lock_state().health.audit().restart_after(newest);
-        let erasures = introduction::missed_erasures(&self.host.state(introduction::erased_accounts), |row| {
-            self.repo_status(relay, row.did.as_str()).unwrap_or_else(|why| Lookup::Failed(why.to_string()))
-        });
-        let owed = self.host.state(|state| pending.owed_accounts(state));
-        let erasures = erasures.into_iter().map(|account| (account, self.host.repeat_status(account)));
-        let introductions = owed.into_iter().map(|account| (account, self.host.introduce(account)));
-        for (account, sending) in erasures.chain(introductions) {
-            match sending.wait() {
+        let mut relay_state = relay.lock_state();
+        self.host.state(|state| relay_state.health.audit().restart(state));
+        drop(relay_state);
+        for account in self.host.state(|state| pending.owed_accounts(state)) {
+            match self.host.introduce(account).wait() {
                 Ok(()) => {}
                 Err(refused @ Refused::Unsettled(_)) => return Err(refused),
                 // One corrupt account must not make the others be announced over and over.

@@ -3,7 +3,8 @@
 //!
 //! Anyone can subscribe with any cursor, so every finding needs the configured relay's own report.
 
-use super::{Check, Health, Response, Verdict};
+use super::{Check, Health, Phase, Response, Verdict};
+use crate::account::AccountId;
 use crate::relay::Local;
 use crate::relay::audit::Audit;
 use crate::relay::subscriptions::Sent;
@@ -35,6 +36,12 @@ impl Health {
         let is_reading = self.fault().is_none() && self.ahead_at.is_none() && self.introduction.is_known();
         let cursor = self.cursor.seq().filter(|_| may_dial && is_reading)?;
         Some(cursor.min(self.newest))
+    }
+
+    /// The erased account to look up now. That can lead to an event, so neither a startup nor a subscriber allows it.
+    #[must_use]
+    pub fn erasure_to_look_up(&self, now: u64) -> Option<AccountId> {
+        self.audit.erasures.next_account(now).filter(|_| self.phase == Phase::Active)
     }
 
     pub(crate) fn observe_firehose(&mut self, state: &State, expired_through: u64, sent: Sent, check: Check<'_>) {

@@ -1,4 +1,4 @@
-//! Makes the lookups that `highwater_pds::relay::audit` schedules.
+//! Makes the lookups that `highwater_pds::relay::audit` and `highwater_pds::relay::erasures` schedule.
 
 use super::{Relay, Relays};
 use highwater_base::{Clock as _, Lock as _};
@@ -30,10 +30,32 @@ impl Relays {
         if let Some((account, did)) = next {
             self.compare(relay, account, did.as_str());
         } else if has_changed {
-            let _checking = relay.checking.locked();
-            let health = relay.lock_state().health.clone();
-            self.store(&relay.url, &health);
+            self.store_latest(relay);
         }
+    }
+
+    /// Looks up at most one erased account, and repeats its status if the relay has missed it.
+    pub(super) fn compare_erasure(&self, relay: &Relay) {
+        let Some(account) = relay.lock_state().health.erasure_to_look_up(self.clock.monotonic()) else { return };
+        let Some(did) = self.host.state(|state| Some(state.accounts.get(&account)?.did.clone())) else { return };
+        let lookup = self.repo_status(relay, did.as_str()).unwrap_or_else(|why| Lookup::Failed(why.to_string()));
+        let is_missed =
+            relay.lock_state().health.audit().erasures().looked_up(self.clock.monotonic(), account, &lookup);
+        if is_missed {
+            match self.host.repeat_status(account).wait() {
+                Ok(()) => relay.lock_state().health.audit().erasures().repeated(account),
+                Err(error) => {
+                    tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot repeat an erasure; retrying");
+                }
+            }
+        }
+        self.store_latest(relay);
+    }
+
+    fn store_latest(&self, relay: &Relay) {
+        let _checking = relay.checking.locked();
+        let health = relay.lock_state().health.clone();
+        self.store(&relay.url, &health);
     }
 
     fn compare(&self, relay: &Relay, account: AccountId, did: &str) {

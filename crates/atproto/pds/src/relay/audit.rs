@@ -52,8 +52,6 @@ pub struct Audit {
     scanned: u64,
     /// Where the audit began at startup, until a difference has prompted the search for a rollback.
     started_after: Option<u64>,
-    /// A restart has interrupted the confirmation of a difference.
-    is_interrupted: bool,
     /// The revision is optional in the lexicon, so its absence counts only at a relay that has given one.
     reports_revs: bool,
     failures: u32,
@@ -81,14 +79,12 @@ fn stored_lacking(state: &State, url: &str) -> Vec<(AccountId, Tid)> {
 impl Audit {
     /// Without stored progress, the audit begins after the event `start`.
     pub(super) fn load(state: &State, url: &str, start: u64) -> Self {
-        let progress = stored::read(state, &progress_name(url));
-        let scanned = progress.map_or(start, |entry| entry.number);
+        let scanned = stored::read(state, &progress_name(url)).map_or(start, |entry| entry.number);
         let lacking = |rev| Comparison { stage: Stage::Lacking(rev), after: scanned, rev, due: 0, retries: 0 };
         Self {
             accounts: stored_lacking(state, url).into_iter().map(|(account, rev)| (account, lacking(rev))).collect(),
             scanned,
             started_after: Some(scanned),
-            is_interrupted: progress.is_some_and(|entry| entry.word == "differs"),
             erasures: Erasures::load(state, url),
             ..Self::default()
         }
@@ -96,9 +92,7 @@ impl Audit {
 
     pub(super) fn unstored(&self, state: &State, url: &str) -> Vec<ServerValue> {
         let number = self.open().map(|open| open.after).min().unwrap_or(self.scanned);
-        let differs = self.is_interrupted || self.open().any(|open| open.stage != Stage::Unchecked);
-        let word = if differs { "differs" } else { "through" };
-        let mut values = Vec::from_iter(stored::change(state, progress_name(url), Entry { word, number }));
+        let mut values = Vec::from_iter(stored::change(state, progress_name(url), Entry { word: "through", number }));
         let lacking = BTreeMap::from_iter(self.lacking());
         for (account, _) in stored_lacking(state, url) {
             if !lacking.contains_key(&account) {
@@ -124,8 +118,9 @@ impl Audit {
         })
     }
 
-    pub(super) fn is_interrupted(&self) -> bool {
-        self.is_interrupted
+    /// Whether the cursor has passed a commit whose comparison has no result yet.
+    pub(super) fn is_pending(&self) -> bool {
+        self.open().next().is_some()
     }
 
     /// Whether the relay has dropped or skipped a commit of an active account.
@@ -154,10 +149,8 @@ impl Audit {
     }
 
     /// The account to look up now. Those that are no longer active are forgotten.
-    pub fn next_account(&mut self, now: u64, is_active: impl Fn(AccountId) -> bool) -> Option<AccountId> {
+    pub(super) fn next_account(&mut self, now: u64, is_active: impl Fn(AccountId) -> bool) -> Option<AccountId> {
         self.accounts.retain(|account, kept| is_active(*account) && (kept.stage != Stage::Settled || now < kept.due));
-        let has_open = self.open().next().is_some();
-        self.is_interrupted &= has_open;
         let due = self.accounts.iter().filter(|(_, comparison)| now >= comparison.due.max(self.look_up_from));
         // A difference is confirmed ahead of any backlog.
         let first = due.min_by_key(|(_, comparison)| (!matches!(comparison.stage, Stage::Differs(_)), comparison.due));

@@ -249,12 +249,12 @@ impl World {
 
     fn audit(&mut self) {
         let local = self.local();
-        let Some(cursor) = self.health.cursor_to_audit(local) else { return };
+        let Some(cursor) = self.health.cursor_to_audit() else { return };
         if let Some(events) = self.health.audit().events_to_scan(cursor) {
             let commits = self.commits(&events);
             self.health.audit().passed(local.now, cursor, &commits);
         }
-        let Some(account) = self.health.audit().next_account(local.now, |_| true) else { return };
+        let Some(account) = self.health.account_to_audit(local, |_| true) else { return };
         self.requests += 1;
         let lookup = self.repo_status(account);
         let events = self.health.audit().looked_up(local.now, account, &lookup);

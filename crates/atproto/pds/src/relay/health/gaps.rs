@@ -29,13 +29,22 @@ impl Health {
         &mut self.audit
     }
 
-    /// The last event that the relay has passed, if the audit may run now. A startup alone never allows that.
+    /// The last event that the relay has passed, if its commits are to be compared.
     #[must_use]
-    pub fn cursor_to_audit(&self, local: Local) -> Option<u64> {
-        let may_dial = self.last_check != Response::NoCursor || local.subscribed && self.audit.is_interrupted();
+    pub fn cursor_to_audit(&self) -> Option<u64> {
         let is_reading = self.fault().is_none() && self.ahead_at.is_none() && self.introduction.is_known();
-        let cursor = self.cursor.seq().filter(|_| may_dial && is_reading)?;
-        Some(cursor.min(self.newest))
+        Some(self.cursor.seq().filter(|_| is_reading)?.min(self.newest))
+    }
+
+    /// The account to compare now. A startup dials no relay, so an interrupted audit waits for a subscriber.
+    pub fn account_to_audit(&mut self, local: Local, is_active: impl Fn(AccountId) -> bool) -> Option<AccountId> {
+        let account = self.audit.next_account(local.now, is_active)?;
+        (self.last_check != Response::NoCursor || local.subscribed && self.is_audit_interrupted()).then_some(account)
+    }
+
+    /// Whether a restart or a failed check has left confirmed commits uncompared. The relay may have dropped them.
+    pub(super) fn is_audit_interrupted(&self) -> bool {
+        self.verdict == Verdict::Current && self.last_check == Response::NoCursor && self.audit.is_pending()
     }
 
     /// The erased account to look up now. That can lead to an event, so neither a startup nor a subscriber allows it.

@@ -34,6 +34,10 @@ impl Health {
             Verdict::Unknown(Doubt::Unreported) | Verdict::Asking { .. } => {
                 Some("does not report what it has read. `highwater pds check-relay` compares the accounts with it")
             }
+            _ if self.is_audit_interrupted() => Some(
+                "has read the latest commits, but has not shown that it kept them. They are compared once it is \
+                 connected. To ask it to connect, run `highwater pds announce --force`",
+            ),
             _ if self.audit.erasures.is_pending() => Some(
                 "may still have erased accounts, which this PDS looks up there one by one. After a restart, \
                  `highwater pds announce --force` continues that. `highwater pds check-relay` shows why lookups fail",

@@ -37,6 +37,33 @@ fn throttled_account_is_a_notice_until_it_is_sent_again() {
     assert_eq!((world.health.fault(), world.health.notice()), (None, None));
 }
 
+/// Regression: once the cursor had confirmed the post, a restart put off its comparison until the next write.
+#[test]
+fn post_just_before_a_restart_is_never_healthy_if_it_was_dropped() {
+    for (is_dropped, after) in [(true, Condition::Up), (true, Condition::GaveUp), (false, Condition::GaveUp)] {
+        for seconds in 1..30 {
+            let (mut world, mut random) = with_reading_relay(seconds, 130);
+            world.relay.unresolved.extend(is_dropped.then_some(1));
+            world.send(1, false);
+            let events = world.events.len();
+            world.run(seconds, &mut random);
+            world.stop_cleanly();
+            world.relay.condition = after;
+            world.restart();
+            world.requests = 0;
+            for _ in 0..130 {
+                assert!(!is_dropped || world.health.notice().is_some(), "{after:?} after {seconds} s");
+                world.run(1, &mut random);
+            }
+            assert!(after == Condition::Up || world.requests == 0, "a startup dials no relay");
+            world.subscribe_stranger(Some(1));
+            world.run(30, &mut random);
+            assert_eq!((world.has_notice("--resync"), world.health.notice().is_some()), (is_dropped, is_dropped));
+            assert_eq!((world.health.fault(), world.events.len()), (None, events));
+        }
+    }
+}
+
 /// Regression: nothing was compared without a stored cursor.
 #[test]
 fn rollback_to_an_earlier_release_is_found() {
@@ -80,7 +107,9 @@ fn failed_lookups_are_repeated_and_the_finding_matches_the_golden_file() {
         lines.push(world.stored_line("once.relay-audit.") + &world.stored_line("once.relay-lacks."));
     }
     lines.dedup();
-    assert_eq!(lines.concat(), include_str!("../../../golden/relay-audit-1.txt"));
+    // The word `differs` is no longer written, and only its number is read.
+    let golden = include_str!("../../../golden/relay-audit-1.txt").split_inclusive('\n');
+    assert_eq!(lines.concat(), String::from_iter(golden.filter(|line| !line.contains("differs"))));
 
     let mut deactivated = world.health.clone();
     deactivated.audit().next_account(world.local().now, |_| false);

@@ -11,21 +11,21 @@ impl Relays {
     /// Compares at most one account with the relay.
     pub(super) fn audit(&self, relay: &Relay, context: &Context) {
         let local = self.local(context.subscribers() > 0);
-        let Some(cursor) = relay.lock_state().health.cursor_to_audit(local) else { return };
+        let Some(cursor) = relay.lock_state().health.cursor_to_audit() else { return };
         let events = relay.lock_state().health.audit().events_to_scan(cursor);
         if let Some(events) = events {
             let commits = self.host.last_commits(events);
             relay.lock_state().health.audit().passed(local.now, cursor, &commits);
         }
         let mut relay_state = relay.lock_state();
-        let audit = relay_state.health.audit();
-        let lacked_commits = audit.lacks_commits();
+        let health = &mut relay_state.health;
+        let lacked_commits = health.audit().lacks_commits();
         let next = self.host.state(|state| {
             let is_active = |id| state.accounts.get(&id).is_some_and(|row| row.position() == Some(Position::Active));
-            let account = audit.next_account(local.now, is_active)?;
+            let account = health.account_to_audit(local, is_active)?;
             Some((account, state.accounts.get(&account)?.did.clone()))
         });
-        let has_changed = audit.lacks_commits() != lacked_commits;
+        let has_changed = health.audit().lacks_commits() != lacked_commits;
         drop(relay_state);
         if let Some((account, did)) = next {
             self.compare(relay, account, did.as_str());

@@ -74,6 +74,20 @@ enum Phase {
     /// There has been one of them, so probes may be sent.
     #[default]
     Active,
+    /// The check before a clean stop has been made, so no probe can follow.
+    Stopping,
+}
+
+/// How far the search for a rollback at startup has come. `ceiling` is the highest number at that time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Startup {
+    /// The relay's cursor is still the stored one.
+    Unreported { ceiling: u64 },
+    /// It has reported a cursor, which has not passed the ceiling.
+    Reported { ceiling: u64 },
+    /// Its cursor has passed the ceiling, or it has no cursor from before the startup.
+    #[default]
+    Settled,
 }
 
 /// The last cursor that a relay reported, which is 0 before it has read anything.
@@ -163,10 +177,7 @@ pub struct Health {
     /// Its highest cursor that was above the sequence. No report clears it, because reading later events does not
     /// bring back the skipped ones.
     ahead_at: Option<u64>,
-    /// The highest number at startup, until the relay's cursor has passed it. `None` if it had no cursor then.
-    startup_seq: Option<u64>,
-    /// Its stored cursor, until it reports one after the startup.
-    unverified: Option<u64>,
+    startup: Startup,
     /// The events up to this one began no check, so a startup resumes none for them.
     exempt_through: u64,
     phase: Phase,
@@ -180,7 +191,6 @@ pub struct Health {
     last_check: Response,
     last_crawl: Option<Crawl>,
     check_at: Option<u64>,
-    is_stopping: bool,
     introduction: Introduction,
     audit: Audit,
 }
@@ -495,7 +505,7 @@ impl Health {
         if has_read && !findings.contains(&Finding::Unknown) {
             self.needed = cursor;
             self.enter(Verdict::Current, local.now);
-        } else if may_read && (self.phase == Phase::Quiet || self.is_stopping) {
+        } else if may_read && matches!(self.phase, Phase::Quiet | Phase::Stopping) {
             self.enter(Verdict::Unknown(Doubt::Unverifiable), local.now);
         }
     }

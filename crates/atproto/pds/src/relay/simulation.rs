@@ -206,12 +206,11 @@ impl World {
         if !self.health.needs_final_check(local.seq) {
             return;
         }
-        self.health.begin_stop();
         self.with_response(|world, check, _| {
             world.observe(check);
             world.health.checked(local, local.seq, check);
         });
-        if let Some(cursor) = self.health.final_cursor_to_look_up() {
+        if let Some(cursor) = self.health.begin_stop() {
             self.look_up(local, cursor);
         }
         self.store();

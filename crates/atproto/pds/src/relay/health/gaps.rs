@@ -3,7 +3,7 @@
 //!
 //! Anyone can subscribe with any cursor, so every finding needs the configured relay's own report.
 
-use super::{Check, Health, Phase, Response, Verdict};
+use super::{Check, Health, Phase, Response, Startup, Verdict};
 use crate::account::AccountId;
 use crate::relay::Local;
 use crate::relay::audit::Audit;
@@ -62,8 +62,12 @@ impl Health {
             self.introduction.missed_events();
         }
         self.note_lost_data(check);
-        let passed = self.startup_seq.take_if(|seq| cursor > *seq);
-        if self.ahead_at.is_some() || passed.is_none_or(|seq| sent.replayed_after <= seq) {
+        let (Startup::Unreported { ceiling } | Startup::Reported { ceiling }) = self.startup else { return };
+        if cursor <= ceiling {
+            return;
+        }
+        self.startup = Startup::Settled;
+        if self.ahead_at.is_some() || sent.replayed_after <= ceiling {
             return;
         }
         if sent.joins == 0 {
@@ -80,14 +84,14 @@ impl Health {
     #[must_use]
     pub fn events_to_verify(&self, check: Check<'_>) -> Option<RangeInclusive<u64>> {
         let (last, cursor) = self.cursor.seq().zip(check.status_and_cursor().1)?;
-        (last < cursor && self.startup_seq.is_some() && self.ahead_at.is_none()).then(|| last + 1..=cursor)
+        (last < cursor && self.startup != Startup::Settled && self.ahead_at.is_none()).then(|| last + 1..=cursor)
     }
 
     /// A subscription that resumes above this cursor waits for a check. It may be the relay after a rollback, and the
     /// next commits would replace the lost revisions that prove it.
     #[must_use]
     pub fn unverified_cursor(&self) -> Option<u64> {
-        self.unverified
+        self.cursor.seq().filter(|_| matches!(self.startup, Startup::Unreported { .. }))
     }
 
     /// The relay has skipped events up to `cursor`, because a lost run had used their numbers.
@@ -109,8 +113,8 @@ impl Health {
 
     pub(super) fn find_ahead(&mut self, local: Local, check: Check<'_>) {
         let (_, cursor) = check.status_and_cursor();
-        if cursor.is_some() {
-            self.unverified = None;
+        if let (Some(_), Startup::Unreported { ceiling }) = (cursor, self.startup) {
+            self.startup = Startup::Reported { ceiling };
         }
         self.ahead_at = self.ahead_at.max(cursor.filter(|cursor| *cursor > local.seq));
     }
@@ -120,7 +124,7 @@ impl Health {
         let (_, cursor) = check.status_and_cursor();
         let count = if let Check::Reported(report) = check { report.accounts } else { None };
         if self.introduction.is_new() || self.introduction.has_lost_data(cursor, count) {
-            self.startup_seq = None;
+            self.startup = Startup::Settled;
         }
     }
 

@@ -1,6 +1,6 @@
 //! Stores the verdict on a relay, so that it outlasts a restart or a change of leader.
 
-use super::{Cause, Cursor, Doubt, Health, LAG_MS, Phase, STALL_MS, Verdict, Wait};
+use super::{Cause, Cursor, Doubt, Health, LAG_MS, Phase, STALL_MS, Startup, Verdict, Wait};
 use crate::relay::SETTLE_MS;
 use crate::relay::audit::Audit;
 use crate::relay::cursors::{cursor_name, is_unchecked_since_restore, stored_cursor};
@@ -70,8 +70,9 @@ impl Health {
             needed: newest,
             ahead_at: ahead.or(withheld),
             cause,
-            startup_seq: cursor.seq().map(|_| state.sequence.ceiling()),
-            unverified: cursor.seq(),
+            startup: cursor
+                .seq()
+                .map_or(Startup::Settled, |_| Startup::Unreported { ceiling: state.sequence.ceiling() }),
             exempt_through: exempt.map_or(newest, |entry| entry.number.max(number)),
             phase: if needs_check { Phase::Unchecked } else { Phase::Quiet },
             introduction: Introduction::load(state, url),
@@ -101,14 +102,10 @@ impl Health {
         is_waiting && self.cursor.seq() > Some(0) && self.fault().is_none()
     }
 
-    /// No probe can follow, so events that lookups cannot show become a notice, as they do after a startup.
-    pub fn begin_stop(&mut self) {
-        self.is_stopping = true;
-    }
-
-    /// As [`Self::cursor_to_look_up`], after that check. There is no time to wait for the cursor to move.
-    #[must_use]
-    pub fn final_cursor_to_look_up(&self) -> Option<u64> {
+    /// Call it after that check. There is no time to wait for the cursor to move, so this returns it as
+    /// [`Self::cursor_to_look_up`] does. Events that lookups cannot show become a notice, as they do after a startup.
+    pub fn begin_stop(&mut self) -> Option<u64> {
+        self.phase = Phase::Stopping;
         self.cursor.seq().filter(|cursor| *cursor > 0 && self.verdict == Verdict::Behind)
     }
 
@@ -136,7 +133,7 @@ impl Health {
     /// The last event that needs no check, if it must still be stored. Store it at startup, before any write.
     #[must_use]
     pub fn unstored_exemption(&self, state: &State, url: &str) -> Option<ServerValue> {
-        let is_undecidable = self.is_stopping && self.verdict == Verdict::Unknown(Doubt::Unverifiable);
+        let is_undecidable = self.phase == Phase::Stopping && self.verdict == Verdict::Unknown(Doubt::Unverifiable);
         let is_exempt = is_undecidable || self.is_prompted() || self.verdict == Verdict::Unknown(Doubt::Unreported);
         let number = if is_exempt { self.newest } else { self.exempt_through };
         let name = exempt_name(url);

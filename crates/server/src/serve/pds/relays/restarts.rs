@@ -37,9 +37,8 @@ impl Relays {
 
     fn final_check(&self, relay: &Relay, context: &Context) {
         let _checking = relay.checking.locked();
-        relay.lock_state().health.begin_stop();
         self.check(relay, context, self.local(false), false);
-        let Some(cursor) = relay.lock_state().health.final_cursor_to_look_up() else { return };
+        let Some(cursor) = relay.lock_state().health.begin_stop() else { return };
         self.look_up_unconfirmed(relay, cursor, false);
         let health = relay.lock_state().health.clone();
         self.store(&relay.url, &health);

@@ -193,6 +193,11 @@ impl Audit {
         self.accounts.clear();
         self.scanned = state.sequence.durable;
         self.started_after = None;
+        self.compare_hidden_accounts(state);
+    }
+
+    /// Begins the comparison of the accounts that the relay must not show.
+    pub fn compare_hidden_accounts(&mut self, state: &State) {
         self.erasures = Erasures::starting_at(state, AccountId(0));
     }
 

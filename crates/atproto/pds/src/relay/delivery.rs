@@ -84,7 +84,9 @@ impl Verdict {
     /// the lookup therefore makes the relay neither behind nor ahead.
     #[must_use]
     pub fn of(position: Option<Position>, [before, after]: [Option<Tid>; 2], lookup: &Lookup) -> Self {
+        // `throttled` is the relay's own status, and hides the one that it has read.
         if let (Some(Position::Inactive(here)), Lookup::Inactive(Some(there))) = (position, lookup)
+            && there != "throttled"
             && here.as_str() != there
         {
             return Self::StatusDiffers;
@@ -164,6 +166,7 @@ mod tests {
             (active, Lookup::NotFound, Verdict::Missing),
             (deactivated, Lookup::Active(rev(2)), Verdict::StatusDiffers),
             (deactivated, Lookup::Inactive(None), Verdict::Current),
+            (deactivated, Lookup::Inactive(Some("throttled".into())), Verdict::Current),
             (deactivated, Lookup::Inactive(Some("deactivated".into())), Verdict::Current),
             (
                 Some(Position::Inactive(Status::Deleted)),

@@ -1,19 +1,18 @@
-//! Finds the erasures that a relay has missed, after the other accounts were announced to it.
+//! Finds the erasures, takedowns and locks that a relay has missed, after the other accounts were announced to it.
 //!
-//! A relay counts every account that it hears of against its limit. So an erasure is repeated only if `getRepoStatus`
+//! A relay counts every account that it hears of against its limit. So a status is repeated only if `getRepoStatus`
 //! shows that the relay has the account with another status.
 
 use super::BUSY_MS;
 use super::delivery::{Lookup, Verdict};
 use super::stored::{self, Entry};
-use crate::account::{AccountId, Position, Status};
+use crate::account::{Account, AccountId, Position, Status};
 use crate::state::State;
 use crate::values::{SINGLE_USE, ServerValue};
 use highwater_base::Backoff;
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-const ERASED: Option<Position> = Some(Position::Inactive(Status::Deleted));
 /// The pause between two lookups, which grows while they fail.
 const PAUSE: Backoff = Backoff { min: 2_000, max: BUSY_MS };
 
@@ -22,7 +21,16 @@ fn name(url: &str) -> String {
     format!("{SINGLE_USE}relay-erasures.{url}")
 }
 
-/// The erased accounts that one relay may still have.
+/// A deactivated account may have moved, and is then rightly active at the relay.
+fn must_be_hidden(row: &Account) -> bool {
+    match row.position() {
+        Some(Position::Inactive(Status::Deleted)) => true,
+        Some(Position::Inactive(Status::TakenDown | Status::Suspended)) => !row.standing.decommissioned,
+        _ => false,
+    }
+}
+
+/// The erased, taken-down and locked accounts that one relay may still show.
 #[derive(Debug, Clone, Default)]
 pub struct Erasures {
     pending: BTreeSet<AccountId>,
@@ -34,8 +42,8 @@ pub struct Erasures {
 
 impl Erasures {
     pub(super) fn starting_at(state: &State, first: AccountId) -> Self {
-        let erased = state.accounts.range(first..).filter(|(_, row)| row.position() == ERASED);
-        Self { pending: erased.map(|(account, _)| *account).collect(), ..Self::default() }
+        let hidden = state.accounts.range(first..).filter(|(_, row)| must_be_hidden(row));
+        Self { pending: hidden.map(|(account, _)| *account).collect(), ..Self::default() }
     }
 
     pub(super) fn load(state: &State, url: &str) -> Self {
@@ -61,8 +69,11 @@ impl Erasures {
     }
 
     /// Takes a lookup, and returns whether to repeat the account's status. It stays pending until [`Self::repeated`].
-    pub fn looked_up(&mut self, now: u64, account: AccountId, lookup: &Lookup) -> bool {
-        let verdict = Verdict::of(ERASED, [None; 2], lookup);
+    pub fn looked_up(&mut self, now: u64, row: &Account, lookup: &Lookup) -> bool {
+        let account = row.id;
+        // One that has been reactivated since has had an event of its own.
+        let verdict =
+            if must_be_hidden(row) { Verdict::of(row.position(), [None; 2], lookup) } else { Verdict::Current };
         self.failures = if verdict == Verdict::Unknown { self.failures.saturating_add(1) } else { 0 };
         self.look_up_from = now + PAUSE.delay(self.failures);
         self.last = Some(account);

@@ -185,6 +185,8 @@ pub(super) async fn announce(State(operator): State<Operator>, body: Body) -> Ou
             let announcer = operator.announcer.clone();
             blocking(move || announcer.accounts_resent()).await?;
         }
+        let announcer = operator.announcer.clone();
+        blocking(move || announcer.compare_hidden_accounts()).await?;
     }
     let outcomes = blocking(move || operator.announcer.announce(&host, force)).await?;
     report.relays = outcomes

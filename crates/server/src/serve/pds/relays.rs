@@ -519,6 +519,12 @@ impl Announcer for Relays {
         }
     }
 
+    fn compare_hidden_accounts(&self) {
+        for relay in &self.relays {
+            drop(self.update(relay, |health| self.host.state(|state| health.audit().compare_hidden_accounts(state))));
+        }
+    }
+
     fn look_up(&self, url: &str, did: &str) -> Option<Lookup> {
         let relay = self.relays.iter().find(|relay| relay.url == url)?;
         Some(self.repo_status(relay, did).unwrap_or_else(|why| Lookup::Failed(why.to_string())))

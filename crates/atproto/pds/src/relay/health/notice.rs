@@ -39,8 +39,8 @@ impl Health {
                  connected. To ask it to connect, run `highwater pds announce --force`",
             ),
             _ if self.audit.erasures.is_pending() => Some(
-                "may still have erased accounts, which this PDS looks up there one by one. After a restart, \
-                 `highwater pds announce --force` continues that. `highwater pds check-relay` shows why lookups fail",
+                "may still have taken-down, locked or erased accounts, which this PDS looks up there one by one. After a \
+                 restart, `highwater pds announce --force` continues that. `highwater pds check-relay` shows why lookups fail",
             ),
             _ => None,
         }

@@ -50,3 +50,18 @@ fn missed_erasure_is_repeated_despite_failed_lookups_and_a_restart() {
     wait_for("the end of the comparison", || (!has_notice(&server)).then_some(()));
     assert_eq!(newest(&server), ANNOUNCED + 1);
 }
+
+/// Regression: `check-relay` showed the difference, and no command repaired it.
+#[test]
+fn resync_repeats_a_lock_that_the_relay_has_dropped() {
+    let (folder, relay) = (folder(), Relay::start());
+    *relay.repo_response.lock().expect("intact") = (404, r#"{"error":"RepoNotFound"}"#.to_owned());
+    let server = announce_after_an_erasure(folder.path(), &relay);
+    wait_for("the end of the comparison", || (!has_notice(&server)).then_some(()));
+    operate(&server, &["account", "lock", &create(&server, &[]).did]);
+    *relay.repo_response.lock().expect("intact") = (200, r#"{"active":true}"#.to_owned());
+    let mut socket = subscribe(&server, &format!("?cursor={}", newest(&server)));
+    operate(&server, &["announce", "--resync", "--yes"]);
+    read_until(&mut socket, "deleted");
+    read_until(&mut socket, "suspended");
+}

@@ -34,13 +34,12 @@ impl Relays {
         }
     }
 
-    /// Looks up at most one erased account, and repeats its status if the relay has missed it.
+    /// Looks up at most one erased, taken-down or locked account, and repeats its status if the relay has missed it.
     pub(super) fn compare_erasure(&self, relay: &Relay) {
         let Some(account) = relay.lock_state().health.erasure_to_look_up(self.clock.monotonic()) else { return };
-        let Some(did) = self.host.state(|state| Some(state.accounts.get(&account)?.did.clone())) else { return };
-        let lookup = self.repo_status(relay, did.as_str()).unwrap_or_else(|why| Lookup::Failed(why.to_string()));
-        let is_missed =
-            relay.lock_state().health.audit().erasures().looked_up(self.clock.monotonic(), account, &lookup);
+        let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return };
+        let lookup = self.repo_status(relay, row.did.as_str()).unwrap_or_else(|why| Lookup::Failed(why.to_string()));
+        let is_missed = relay.lock_state().health.audit().erasures().looked_up(self.clock.monotonic(), &row, &lookup);
         if is_missed {
             match self.host.repeat_status(account).wait() {
                 Ok(()) => relay.lock_state().health.audit().erasures().repeated(account),

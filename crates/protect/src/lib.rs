@@ -6,7 +6,8 @@
 //!
 //! # Modules
 //! - `run`: one run from its start to its end; `config`, `error`, `log`: what the executable passes in and gets back
-//! - `start`: what precedes the program; [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
+//! - `start`: what precedes the program; `starting`: its sign for other commands;
+//!   [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
 //! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
 //! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads;
 //!   `renames`: the old names that no start restores; `rotation`: which of two uploads goes first
@@ -53,6 +54,7 @@ mod roster;
 mod rotation;
 mod run;
 mod start;
+mod starting;
 mod stop_report;
 pub mod supervisor;
 #[cfg(test)]
@@ -67,5 +69,6 @@ pub use log::{log_only_problems, log_to};
 pub use notices::explain_slow_start;
 pub use renames::still_vacated;
 pub use run::{Ending, run};
+pub use starting::is_starting;
 pub use tree::Uncovered;
 pub use words::{counted, show_duration, warn_if_shortened};

@@ -9,6 +9,7 @@ use crate::member::{Database, Directory, Launcher};
 use crate::metrics::{self, Waits};
 use crate::notices;
 use crate::start;
+use crate::starting::Starting;
 use crate::stop_report::{self, Sent, doubt, may_miss_commits};
 use crate::supervisor::{self, STOP_GRACE, Supervisor};
 use crate::words::warn_if_shortened;
@@ -68,7 +69,9 @@ impl Ending {
 pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<Ending, Error> {
     supervisor::exit_if_missing(&config.command);
     let starting = notices::explain_slow_start(&config.url, &config.path);
+    let mark_before_creation = Starting::mark(&config.path);
     let checked = start::check(config, catalog)?;
+    let mark = mark_before_creation.or_else(|| Starting::mark(&config.path));
     let gates = Gates::bind(config)?;
     let monitoring = config.metrics.map(metrics::bind).transpose()?;
     let (directory, missed_paths) = (checked.directory.clone(), checked.missed_paths.clone());
@@ -100,6 +103,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
     };
 
     drop(starting);
+    drop(mark);
     let finished = move || drop(end.send(End::Finished));
     if config.command.is_empty() {
         supervisor.on_stop_signal(Box::new(finished.clone()));

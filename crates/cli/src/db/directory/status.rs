@@ -65,7 +65,9 @@ impl Row {
 
 /// Prints a line for each database. Without `check`, it fails only if a status cannot be read.
 pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
-    let mut inventory = inventory(directory)?;
+    // Before the walk, which would otherwise miss what a start has made just before its end.
+    let is_starting = highwater_protect::is_starting(directory);
+    let mut inventory = if is_starting { Inventory::of(directory)? } else { inventory(directory)? };
     let mut rows = Vec::from_iter(inventory.replicated.difference(&inventory.excluded).map(|file| Row::of(file)));
     rows.retain(|row| !Inventory::is_gone(&row.file));
     rows.extend(inventory.without_stream().filter_map(|file| Row::before_upload(file)));
@@ -73,7 +75,13 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
         inventory.uncovered.remove(&row.file);
         inventory.gaps.remove(&row.file);
     }
-    let reason = unprotected_reason(&rows, &inventory);
+    let mut reason = unprotected_reason(&rows, &inventory);
+    // An earlier run may still protect the directory while this start waits for it.
+    let is_unprotected = reason.is_some() || (rows.is_empty() && inventory.files.is_none());
+    let shows_start = (is_starting && is_unprotected) || inventory.files.as_ref().is_some_and(|files| files.starting);
+    if shows_start {
+        reason = Some("protect is starting, and is still restoring or comparing this directory".to_owned());
+    }
     // A key beside the database must not be lost among the uploads.
     let mut uncovered = Vec::from_iter(inventory.uncovered.iter().map(|(path, reason)| (path.as_path(), *reason)));
     uncovered.sort_by_cached_key(|(path, _)| (!inventory.gaps.contains(*path), path.iter().count()));
@@ -87,7 +95,7 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
             "uncovered": Vec::from_iter(uncovered.iter().take(ENTRIES_MAX).map(entry)),
             "uncovered_count": uncovered.len(),
         }))?;
-    } else if inventory.files.as_ref().is_some_and(|files| files.starting) {
+    } else if shows_start {
         // Its counts would look like a loss.
         println!("{}", reason.as_deref().unwrap_or_default());
     } else {
@@ -118,9 +126,6 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
 }
 
 fn unprotected_reason(rows: &[Row], inventory: &Inventory) -> Option<String> {
-    if inventory.files.as_ref().is_some_and(|files| files.starting) {
-        return Some("protect is starting, and is still restoring or comparing this directory".to_owned());
-    }
     let unprotected = Vec::from_iter(rows.iter().filter_map(|row| Some((&row.file, row.unprotected_reason()?))));
     if let Some((file, reason)) = unprotected.first() {
         let (count, all) = (unprotected.len(), counted(rows.len(), "database"));

@@ -3,7 +3,7 @@
 use super::{noise, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, WAL_MODE};
+use crate::capture::site::{CREATE, Running, WAL_MODE};
 use crate::content::stock_write;
 use crate::fixture::wait_for;
 use std::fs;
@@ -176,4 +176,20 @@ fn status_tells_a_kill_from_a_stop_that_has_stored_its_files() {
     confirm(&gated);
     drop(gated);
     assert!(place.run("status data").ok().contains("may be unsent"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_directory_that_waits_for_its_restore_is_starting() {
+    let mut place = Place::new(Kind::Server);
+    place.sql("URL data/", "data/app.db", CREATE).ok();
+    place.set_down(true);
+    let mut waiting = Running::spawn(&mut place.command("protect URL new/"));
+    wait_for("the start", || (place.path("new").exists() && place.run("status new").status == 0).then_some(()));
+    place.run("status new --check").fails(5, &["protect is starting"]);
+    place.set_down(false);
+    waiting.wait_for("capturing");
+    wait_for("the verdict", || (place.run("status new --check").status == 0).then_some(()));
+    waiting.stop();
+    assert!(!place.run("status new --check").fails(5, &[]).contains("starting"));
 }

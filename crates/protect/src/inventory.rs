@@ -189,6 +189,21 @@ impl Inventory {
     }
 }
 
+/// What the last run on `root` has left out. Without `--files`, only the records of its `captured` databases show that.
+pub(crate) fn last_exclusions(root: &Path, captured: impl FnOnce() -> BTreeSet<PathBuf>) -> Exclusions {
+    let of_databases = || protected_roots(captured().iter()).remove(root).map(|record| record.excluded);
+    Remembered::exclusions(root).or_else(of_databases).unwrap_or_default()
+}
+
+/// The patterns of `--exclude` in the last run on this directory.
+#[must_use]
+pub fn last_patterns(directory: &Path) -> Vec<String> {
+    let Ok(root) = directory.canonicalize() else { return Vec::new() };
+    // Only folders show a mirror, so no file is opened.
+    let scan = || Tree::new(OsFiles::default(), root.clone(), &Exclusions::default()).scan(&|path| path.is_file());
+    last_exclusions(&root, || scan().map(|found| found.captured).unwrap_or_default()).plain
+}
+
 /// The stream of the mirror beside `file`.
 pub(crate) fn bound_url(file: &Path) -> Option<String> {
     Some(bound_to(&OsDisk::default(), &capture::mirror_of(file)?).ok()??.url)

@@ -88,5 +88,8 @@ pub(super) fn await_files(root: &Path, timeout: Option<Duration>) -> Result<()> 
 
 /// The last run's `--exclude` flags, each after a space. Advice without them would upload what they leave out.
 pub(crate) fn last_exclusions(root: &Path) -> String {
-    files::Status::patterns(root).into_iter().map(|pattern| format!(" --exclude={}", quoted(pattern))).collect()
+    highwater_protect::inventory::last_patterns(root)
+        .into_iter()
+        .map(|pattern| format!(" --exclude={}", quoted(pattern)))
+        .collect()
 }

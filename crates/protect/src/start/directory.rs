@@ -1,12 +1,13 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
 use super::outage::outlast;
+use super::pattern_warnings::warn_of_dropped;
 use super::{Planned, Ready, Start, clashes, empty, moved, unfinished, vacated};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
 use crate::files::{Disk, Opening, Remembered};
-use crate::inventory::DirectoryRecord;
+use crate::inventory::{DirectoryRecord, last_exclusions};
 use crate::member::{Database, Directory};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
@@ -95,6 +96,8 @@ impl DirectoryStart<'_> {
         let remembered = Remembered::load(&directory.root);
         let mut found = self.tree.scan(&|file| named.contains(file) || remembered.is_plain_file(file))?;
         found.captured.retain(|file| !named.contains(file));
+        let last_patterns = last_exclusions(&directory.root, || found.captured.clone()).plain;
+        warn_of_dropped(&directory.excluded.plain, &last_patterns, &start.config.path);
         let left_out = Vec::from_iter(found.captured.extract_if(.., |file| self.tree.is_excluded(file)));
         let timeout = if found.captured.is_empty() { start.config.options.timeout } else { Duration::ZERO };
         let has_hung = &directory.ownership.has_hung;

@@ -1,11 +1,11 @@
 //! Decides what `--exclude` leaves out. A further reading of a pattern never ends the protection of a stored path.
 
 use super::outage::outlast;
-use super::pattern_warnings::{flag, warn_of_dropped, warn_of_mistakes, warn_of_plain_only};
+use super::pattern_warnings::{flag, warn_of_mistakes, warn_of_plain_only};
 use crate::config::{Catalog, Config, Contact};
 use crate::error::Result;
 use crate::files::{PathKind, Remembered, Selector, Stored};
-use crate::inventory::protected_roots;
+use crate::inventory::last_exclusions;
 use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
 use crate::tree::exclude::{Exclusions, is_excluded, is_negated, with_folders};
 use crate::tree::files::OsFiles;
@@ -30,7 +30,6 @@ pub(super) fn decide(
     let mut exclusions = Exclusions::plain(patterns);
     let mut wanted = wanted_readings(patterns, &config.path);
     keep_lapsed(patterns, &mut wanted, &config.path);
-    warn_of_dropped(patterns, &config.path);
     if wanted.is_empty() {
         return Ok(exclusions);
     }
@@ -115,10 +114,9 @@ impl Known {
             // A file such as `trade-journal` is left out together with `trade`.
             let owner = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
             let is_folder = |it: &Path| it != path || *kind == PathKind::Folder;
-            for name in with_folders(path)
-                .chain(owner.as_deref())
-                .filter(|it| readings::matches(reading, it, is_folder) && !is_negated(patterns, it))
-            {
+            for name in with_folders(path).chain(owner.as_deref()).filter(|it| {
+                readings::matches(reading, it, is_folder) && !is_negated(patterns, directory, it, is_folder(it))
+            }) {
                 matched.insert(name.to_string_lossy().into_owned());
                 has_only_files &= !is_folder(name) && *kind != PathKind::Database;
             }
@@ -164,8 +162,7 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
     let root = config.path.canonicalize()?;
     // Only folders show a mirror, so no file is opened.
     let mirrored = Tree::new(OsFiles::default(), root.clone(), plain).scan(&|path| path.is_file())?.captured;
-    let of_databases = || protected_roots(mirrored.iter()).remove(&root).map(|record| record.excluded);
-    let last = Remembered::exclusions(&root).or_else(of_databases).unwrap_or_default();
+    let last = last_exclusions(&root, || mirrored.clone());
     // A mirror in a folder that the last run has left out was copied or moved there.
     let captured =
         mirrored.iter().filter_map(|file| file.strip_prefix(&root).ok()).filter(|name| !last.matches(&root, name));

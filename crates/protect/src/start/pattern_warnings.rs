@@ -1,6 +1,5 @@
 //! Warns of patterns that do not do what they seem to.
 
-use crate::files::Remembered;
 use crate::tree::exclude::is_excluded;
 use crate::tree::{coverage, glob, readings};
 use highwater_sqlite::capture::quoted;
@@ -18,17 +17,21 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
     }
     if pattern.starts_with('!') {
         log!(
-            "warning: {} brings no path back from a plain pattern, or from a folder that is left out. Instead, that name is \
-             uploaded from any folder in which only ** or the directory's own path would leave it out",
+            "warning: {} brings no path back from a plain pattern, or from a folder that is left out. Instead, what it names \
+             is uploaded if only ** or the directory's own path would leave it out",
             flag(pattern)
         );
     }
 }
 
 /// A command that was typed again, or copied from a message, easily lacks a flag.
-pub(super) fn warn_of_dropped(patterns: &[String], directory: &Path) {
-    let last = Remembered::exclusions(directory).unwrap_or_default().plain;
-    for dropped in last.iter().filter(|pattern| !patterns.contains(pattern)) {
+pub(super) fn warn_of_dropped(patterns: &[String], last: &[String], directory: &Path) {
+    // The start itself recommends such a replacement.
+    let is_replaced = |pattern: &str| {
+        let plain = Vec::from_iter(readings::of(pattern, directory).iter().map(|reading| readings::as_plain(reading)));
+        !plain.is_empty() && plain.iter().all(|plain| plain.as_ref().is_some_and(|plain| patterns.contains(plain)))
+    };
+    for dropped in last.iter().filter(|pattern| !patterns.contains(pattern) && !is_replaced(pattern)) {
         log!(
             "warning: the last run had {}, and this one does not. What only that left out is now uploaded",
             flag(dropped)

@@ -1,7 +1,7 @@
 //! The patterns of `--exclude`.
 
 use super::classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES};
-use super::glob::glob_matches;
+use super::glob::{ANY_FOLDERS, glob_matches};
 use super::readings;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,7 +31,7 @@ impl Exclusions {
             self.readings
                 .iter()
                 .any(|(reading, kept)| readings::matches(reading, path, is_folder) && !is_kept(kept, path))
-                && !is_negated(&self.plain, path)
+                && !is_negated(&self.plain, root, path, is_folder(path))
         };
         is_excluded(&self.plain, relative) || with_folders(relative).any(is_read)
     }
@@ -41,12 +41,22 @@ fn is_kept(kept: &BTreeSet<String>, path: &Path) -> bool {
     with_database(&path.to_string_lossy()).any(|name| kept.contains(name))
 }
 
-/// Whether a pattern that begins with `!` ends in this name. No reading may leave out what the user means to keep.
-pub(crate) fn is_negated(patterns: &[String], path: &Path) -> bool {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let mut negations =
-        patterns.iter().filter_map(|pattern| Path::new(pattern.strip_prefix('!')?).file_name()?.to_str());
-    negations.any(|negation| with_database(&name).any(|name| glob_matches(negation, name.as_ref())))
+/// Whether a pattern that begins with `!` names this path, as in `.gitignore`. No reading may leave out what the user
+/// means to keep.
+pub(crate) fn is_negated(patterns: &[String], root: &Path, path: &Path, is_folder: bool) -> bool {
+    let text = path.to_string_lossy();
+    patterns.iter().filter_map(|pattern| pattern.strip_prefix('!')).any(|negation| {
+        let further = readings::of(negation, root);
+        let names = |path: &Path| {
+            (matches(negation, path) && (is_folder || !negation.ends_with('/')))
+                || further.iter().any(|reading| readings::matches(reading, path, |_| is_folder))
+        };
+        if negation.ends_with(ANY_FOLDERS) {
+            with_folders(path).any(names)
+        } else {
+            with_database(&text).map(Path::new).any(names)
+        }
+    })
 }
 
 /// The name, and that of the database which it would lie beside. A database is protected only together with those files.
@@ -83,5 +93,18 @@ mod tests {
         let is_excluded = |path: &str| is_excluded(&patterns, Path::new(path));
         assert!(["a.bak", "x/a.bak", "x/cache/a.db", "logs/a.db", "top.db"].into_iter().all(is_excluded));
         assert!(!["a.db", "x/logs/a.db", "logs/x/a.db", "x/top.db", "cached.db"].into_iter().any(is_excluded));
+    }
+
+    #[test]
+    fn a_negation_keeps_only_what_it_names() {
+        let keeps =
+            |negation: &str, path: &str| is_negated(&[negation.into()], "/srv/data".as_ref(), path.as_ref(), false);
+        for negation in ["!a.db", "!x/a.db", "!/x/*", "!x/**", "!**/a.db", "!data/x/a.db", "!/srv/data/x/a.db"] {
+            assert!(keeps(negation, "x/a.db") && keeps(negation, "x/a.db-wal"), "{negation}");
+        }
+        assert!(keeps("!x/**", "x/y/a.db"));
+        for negation in ["!public/**", "!public/*", "!*/", "!docs/.env", "!README.md"] {
+            assert!(!keeps(negation, ".env"), "{negation}");
+        }
     }
 }

@@ -219,12 +219,6 @@ impl Status {
         Some(status)
     }
 
-    /// The patterns of `--exclude` in the last run on this directory.
-    #[must_use]
-    pub fn patterns(root: &Path) -> Vec<String> {
-        Record::of(root).map(|record| record.excluded.plain).unwrap_or_default()
-    }
-
     /// Asks `protect` for a cut. It deletes the returned file after that.
     /// # Errors
     /// That file cannot be created.

@@ -292,3 +292,28 @@ fn a_database_whose_stream_was_deleted_is_left_out() {
     place.run("protect --exclude data/tokens.db URL data/ -- true").ok();
     assert_eq!(listed(&place, "URL"), "app.db");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_negation_of_other_paths_cancels_no_exclusion() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/.env", "secret");
+    write(&place, "data/public/.env", "tea");
+    place.run("protect --files URL data/ --exclude '**/.env' --exclude '!public/**' -- true").ok();
+    assert_eq!(listed(&place, "URL"), "public public/.env");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_patterns_of_a_run_without_files_are_remembered() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/.env", "secret");
+    place.sql("URL data/ --exclude data/.env", "data/app.db", CREATE).ok();
+    let replaced = place.run("protect URL data/ --exclude /.env -- true");
+    assert!(!replaced.fails(0, &[]).contains("the last run had"));
+    place.follow(place.run("backup data/ URL").fails(2, &[]), "protect").ok();
+    assert_eq!(listed(&place, "URL"), "app.db");
+
+    place.sql("URL-2 other/ --exclude '*.bak'", "other/app.db", CREATE).ok();
+    place.run("protect URL-2 other/ -- true").fails(0, &["the last run had --exclude '*.bak'"]);
+}

@@ -76,19 +76,6 @@ impl Uses {
 /// # Errors
 /// The first defect, or an error of `read`.
 pub fn check(page_size: u32, pages: PageNumber, read: ReadPage<'_>) -> Checked<Uses> {
-    check_with(UnusedPages::AreDefects, page_size, pages, read)
-}
-
-/// What a page means that is neither free nor part of a b-tree.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum UnusedPages {
-    /// After a crash, it may be the only sign of a lost write.
-    AreDefects,
-    /// SQLite works with such a file, and makes one when a row of its schema is deleted.
-    AreAllowed,
-}
-
-pub(crate) fn check_with(unused: UnusedPages, page_size: u32, pages: PageNumber, read: ReadPage<'_>) -> Checked<Uses> {
     let mut first = vec![0; page_size as usize];
     read(1, &mut first)?;
     let is_count_valid = word(&first, CHANGE_COUNTER) == word(&first, COUNT_VALID_FOR) && word(&first, PAGE_COUNT) > 0;
@@ -107,10 +94,8 @@ pub(crate) fn check_with(unused: UnusedPages, page_size: u32, pages: PageNumber,
     };
     walk.free_list(word(&first, FIRST_TRUNK), word(&first, FREE_PAGES))?;
     walk.trees()?;
-    if unused == UnusedPages::AreDefects {
-        for page in 1..=stated_pages {
-            require(walk.uses[page as usize].is_some() || walk.is_set_apart(page), page, "is never used")?;
-        }
+    for page in 1..=stated_pages {
+        require(walk.uses[page as usize].is_some() || walk.is_set_apart(page), page, "is never used")?;
     }
     Ok(Uses(walk.uses))
 }

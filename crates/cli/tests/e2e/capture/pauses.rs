@@ -251,26 +251,22 @@ fn new_database_that_is_found_in_a_transaction_without_a_journal_is_not_called_p
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn database_with_an_unused_page_is_replicated() {
-    const ORPHAN_A_TABLE: &str = "CREATE TABLE u (n); PRAGMA writable_schema = ON; \
-        DELETE FROM sqlite_master WHERE name = 'u'; PRAGMA writable_schema = RESET";
-    for is_backup in [false, true] {
-        let place = Place::new(Kind::Folder);
-        create(&place, FILE, 1);
-        let gated = place.gated("URL data/");
-        confirm(&gated);
-        let written = place.path(if is_backup { "backup.db" } else { FILE });
-        if is_backup {
-            fs::copy(place.path(FILE), &written).unwrap();
-        }
-        Connection::open(&written)
-            .unwrap()
-            .execute_batch(&format!("{NO_JOURNAL}; {ORPHAN_A_TABLE}; {}", insert(2)))
-            .unwrap();
-        if is_backup {
-            fs::rename(written, place.path(FILE)).unwrap();
-        }
-        confirm(&gated);
-        assert_eq!(place.restored("URL/a.db"), "1,2", "backup: {is_backup}");
-    }
+fn torn_copy_whose_only_defect_is_an_unused_page_is_not_replicated() {
+    const ROOT_OF_T: std::ops::Range<usize> = 4_096..8_192;
+    let place = Place::new(Kind::Folder);
+    let file = place.path(FILE);
+    create(&place, FILE, 1);
+    let before = fs::read(&file).unwrap();
+    stock_write(&file, "INSERT INTO t VALUES (zeroblob(10000))");
+    let mut torn = fs::read(&file).unwrap();
+    torn[ROOT_OF_T].copy_from_slice(&before[ROOT_OF_T]);
+    stock_write(&file, "UPDATE t SET n = 2");
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    fs::write(place.path("backup.db"), torn).unwrap();
+    fs::rename(place.path("backup.db"), &file).unwrap();
+    let client = respond(&gated);
+    gated.capture.wait_for("is damaged");
+    assert_silent(&client);
+    assert_eq!(place.restored("URL/a.db"), "2,2");
 }

@@ -1,7 +1,7 @@
 //! The source as of one commit: the mirror, and the pages that differ from it.
 
 use super::stage::{Base, Stage, StagedPages};
-use crate::formats::btree::{self, CheckError, ReadPage, UnusedPages, Uses};
+use crate::formats::btree::{self, CheckError, ReadPage, Uses};
 use crate::formats::first_page::other_page_size;
 use crate::formats::record::{is_zero, lock_page, page_hash};
 use crate::formats::wal_format::{Chain, read_page};
@@ -127,20 +127,19 @@ impl Image {
     }
 
     /// `None` if it is broken.
-    pub fn structure(&self, context: &Context, unused: UnusedPages) -> io::Result<Option<Uses>> {
-        check_structure(context, unused, self.page_size, self.pages, &mut |number, page| self.read(number, page))
+    pub fn structure(&self, context: &Context) -> io::Result<Option<Uses>> {
+        check_structure(context, self.page_size, self.pages, &mut |number, page| self.read(number, page))
     }
 
     /// Whether the mirror's structure cannot be checked either, as that of an encrypted database.
-    pub fn is_opaque(&self, context: &Context, unused: UnusedPages) -> io::Result<bool> {
+    pub fn is_opaque(&self, context: &Context) -> io::Result<bool> {
         let Base { page_size, at, .. } = self.base;
-        let read = &mut |number, page: &mut [u8]| self.base.read(number, page);
-        Ok(check_structure(context, unused, page_size, at.pages, read)?.is_none())
+        Ok(check_structure(context, page_size, at.pages, &mut |number, page| self.base.read(number, page))?.is_none())
     }
 
     /// Without a log, only the structure keeps damage from replacing an intact database.
     pub fn require_structure(&self, context: &Context, is_intact: bool) -> Result<()> {
-        if is_intact || self.is_opaque(context, UnusedPages::AreAllowed)? {
+        if is_intact || self.is_opaque(context)? {
             return Ok(());
         }
         let text = "is damaged, so it is not replicated and the gate holds responses. Replace or delete it, or start \
@@ -201,7 +200,6 @@ impl Image {
 /// `None` if the database is broken.
 fn check_structure(
     context: &Context,
-    unused: UnusedPages,
     page_size: u32,
     pages: PageNumber,
     read: ReadPage<'_>,
@@ -211,17 +209,16 @@ fn check_structure(
     read(1, &mut first)?;
     let own_size = other_page_size(&first, page_size).unwrap_or(page_size);
     let mut done = 0;
-    let checked =
-        btree::check_with(unused, own_size, (total / u64::from(own_size)) as PageNumber, &mut |number, page| {
-            done += u64::from(own_size);
-            if done.is_multiple_of(BLOCK_BYTES as u64) {
-                context.progress("checking", done, total);
-            }
-            if own_size == page_size {
-                return read(number, page);
-            }
-            read_bytes(page_size, read, u64::from(number - 1) * u64::from(own_size), page)
-        });
+    let checked = btree::check(own_size, (total / u64::from(own_size)) as PageNumber, &mut |number, page| {
+        done += u64::from(own_size);
+        if done.is_multiple_of(BLOCK_BYTES as u64) {
+            context.progress("checking", done, total);
+        }
+        if own_size == page_size {
+            return read(number, page);
+        }
+        read_bytes(page_size, read, u64::from(number - 1) * u64::from(own_size), page)
+    });
     context.progress("checking", total, total);
     match checked {
         Err(CheckError::Io(error)) => Err(error),

@@ -2,7 +2,6 @@
 //!
 //! The new contents become the stream's next commit, so the old rows stay in its history.
 
-use crate::formats::btree::UnusedPages;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::folder;
 use crate::frontend::capture::mirror::Mirror;
@@ -137,7 +136,7 @@ pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
 /// Logs the image as the next commit of the downloaded mirror.
 pub(crate) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Result<()> {
     let difference = image.difference()?;
-    image.require_structure(context, image.structure(context, UnusedPages::AreAllowed)?.is_some())?;
+    image.require_structure(context, image.structure(context)?.is_some())?;
     mirror.engine.leave_standby();
     mirror.log_replacement(image, difference).map_err(|failed| mirror.error(failed))?;
     mirror.engine.sync_log()?;

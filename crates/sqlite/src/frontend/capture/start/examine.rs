@@ -3,7 +3,7 @@
 use super::decision::{Facts, File, MirrorState, Origin, Pages, Stream, Structure, Writer};
 use super::install::is_being_overwritten;
 use super::replay;
-use crate::formats::btree::{UnusedPages, Uses};
+use crate::formats::btree::Uses;
 use crate::formats::first_page::{HEADER_BYTES, has_later_format};
 use crate::formats::meta::Meta;
 use crate::formats::reserved::is_encrypted;
@@ -123,8 +123,7 @@ impl Examination {
         let Some(image) = self.image.as_ref().filter(|image| self.state.source == Some(image.identity())) else {
             return Ok(false);
         };
-        Ok(self.state.replaces.contains(&meta.checkpoint.checksum)
-            && image.structure(context, UnusedPages::AreAllowed)?.is_some())
+        Ok(self.state.replaces.contains(&meta.checkpoint.checksum) && image.structure(context)?.is_some())
     }
 
     fn take_image(&mut self, context: &Context, meta: &Meta, reads: Reads) -> Result<Option<Image>> {
@@ -248,10 +247,10 @@ impl Examination {
 
     pub fn check_structure(&mut self, context: &Context, meta: &Meta) -> Result<()> {
         let image = self.image.as_ref().expect("a readable source is checked");
-        self.uses = image.structure(context, UnusedPages::AreDefects)?;
+        self.uses = image.structure(context)?;
         self.facts.structure = match self.uses {
             Some(_) => Structure::Intact,
-            None if image.is_opaque(context, UnusedPages::AreDefects)? => Structure::Opaque,
+            None if image.is_opaque(context)? => Structure::Opaque,
             None => Structure::Broken,
         };
         self.date_pages(meta);

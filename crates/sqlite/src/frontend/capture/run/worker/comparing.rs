@@ -1,7 +1,6 @@
 //! Logs what has changed in a source as one commit, when its frames cannot continue.
 
 use super::Worker;
-use crate::formats::btree::UnusedPages;
 use crate::formats::first_page::is_other_database;
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::decide::evidence::Evidence;
@@ -71,7 +70,7 @@ impl Worker {
         let unnamed = Vec::from_iter(difference.overwritten.iter().filter(|page| !image.is_named(changes, **page)));
         let may_be_copy = matches!(changes.stray, Stray::MayBeCommit | Stray::WhileClosed);
         if !unnamed.is_empty() || (may_be_copy && !difference.pages.is_empty()) {
-            let uses = image.structure(context, UnusedPages::AreAllowed)?;
+            let uses = image.structure(context)?;
             // A rollback without a journal file leaves its traces in free pages.
             let is_free = |page| !image.is_resized() && uses.as_ref().is_some_and(|uses| uses.is_free(page));
             match stray::decide(context.overwriting(), &image.snapshot, &before, &after) {

@@ -298,9 +298,9 @@ fn a_database_whose_stream_was_deleted_is_left_out() {
 fn a_negation_of_other_paths_cancels_no_exclusion() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/.env", "secret");
-    write(&place, "data/public/.env", "tea");
+    write(&place, "data/public/a/.env", "tea");
     place.run("protect --files URL data/ --exclude '**/.env' --exclude '!public/**' -- true").ok();
-    assert_eq!(listed(&place, "URL"), "public public/.env");
+    assert_eq!(listed(&place, "URL"), "public public/a public/a/.env");
 }
 
 #[test]

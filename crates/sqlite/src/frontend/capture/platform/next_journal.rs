@@ -20,22 +20,33 @@ const IDLE: Duration = Duration::from_millis(100);
 /// A busy writer leaves the name free for only microseconds at a time.
 const LINK_TIME_MAX: Duration = Duration::from_secs(1);
 const RETRY: Duration = Duration::from_micros(50);
+/// The group's bit is also set if an access control list lets another user write.
+const WRITABLE_BY_OTHERS: u32 = 0o022;
+const STICKY: u32 = 0o1000;
 
 /// `None` if the writer is idle, or is never found between two transactions.
 ///
 /// The journal stays when the lease ends. Deleting it could take it from a writer that is just opening it.
 pub(super) fn lease(database: &Path) -> io::Result<Option<Guard>> {
     let path = path_of(database, Part::Journal);
-    let Some(writers_own) = retry_for(IDLE, || if_found(path.symlink_metadata()))? else { return Ok(None) };
-    let journal = create_unnamed(database.parent().unwrap_or(Path::new(".")))?;
+    let (folder, found) = (database.parent().unwrap_or(Path::new(".")), database.metadata()?);
+    // Every writer must be able to open and delete the journal. That is certain only for the owner and for root, and
+    // a sticky folder can refuse root too.
+    if found.mode() & WRITABLE_BY_OTHERS != 0 || folder.metadata()?.mode() & STICKY != 0 {
+        return Err(ErrorKind::Unsupported.into());
+    }
+    if retry_for(IDLE, || if_found(path.symlink_metadata()))?.is_none() {
+        return Ok(None);
+    }
+    let journal = create_unnamed(folder)?;
     match journal.lease(Access::Shared) {
         // A child that has just been forked still has the descriptor which could write.
         Err(error) if error.kind() == ErrorKind::WouldBlock => return Ok(None),
         leased => leased?,
     }
-    // The writer must be able to open and delete it, so it gets no name until it is like one of the writer's own.
-    journal.0.set_permissions(writers_own.permissions())?;
-    fchown(&journal.0, Some(writers_own.uid()), Some(writers_own.gid()))?;
+    // As SQLite does for its own journals, but before this one has a name.
+    journal.0.set_permissions(found.permissions())?;
+    fchown(&journal.0, Some(found.uid()), Some(found.gid()))?;
     // A link replaces no file, so it cannot take the place of a journal that holds pages.
     let link = || match rustix::fs::linkat(CWD, proc_path(&journal.0), CWD, &path, AtFlags::SYMLINK_FOLLOW) {
         Err(Errno::EXIST) => Ok(None),
@@ -63,5 +74,25 @@ fn retry_for<T>(time: Duration, attempt: impl Fn() -> io::Result<Option<T>>) -> 
             return Ok(found);
         }
         std::thread::sleep(RETRY);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
+    #[test]
+    fn no_journal_is_made_that_another_writer_could_not_use() {
+        for (folder_mode, file_mode, is_refused) in [(0o755, 0o644, false), (0o775, 0o660, true), (0o1777, 0o644, true)]
+        {
+            let folder = tempfile::tempdir().unwrap();
+            let database = folder.path().join("a.db");
+            File::create(&database).unwrap().set_permissions(Permissions::from_mode(file_mode)).unwrap();
+            fs::set_permissions(folder.path(), Permissions::from_mode(folder_mode)).unwrap();
+            assert_eq!(lease(&database).is_err(), is_refused, "{folder_mode:o}, {file_mode:o}");
+            assert!(!path_of(&database, Part::Journal).exists(), "an idle writer gets none either");
+        }
     }
 }

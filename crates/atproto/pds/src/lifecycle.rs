@@ -64,7 +64,12 @@ pub struct Transition {
 /// # Errors
 /// [`Refused`] if the account's status does not allow the change.
 pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) -> Result<Option<Transition>, Refused> {
-    let flags = flags_after(account.standing, change)?;
+    let mut flags = flags_after(account.standing, change)?;
+    // A restore silences an account until the PLC directory confirms it. Nothing asks about one that has ended, so
+    // relays that know it must be told now.
+    if (flags.erased || flags.decommissioned) && account.announced.is_some() {
+        flags.until_first_write = false;
+    }
     let changed = flags != account.standing;
     let position = flags.position();
     let active = position == Some(Position::Active);

@@ -139,7 +139,12 @@ fn print_result(account: &Value, target: &Target) -> Result<()> {
     if account.changed == Some(false) {
         eprintln!("highwater: nothing was changed: the account was already in that state");
     }
-    if account.position != account.announced {
+    if account.position == account.announced {
+        return Ok(());
+    }
+    if account.position.is_none() {
+        eprintln!("highwater: the change applies, and is announced once the PLC directory has confirmed the account");
+    } else {
         eprintln!(
             "highwater: the change applies, but the WAL had no space to announce it; it is announced with the next \
              change or restart"

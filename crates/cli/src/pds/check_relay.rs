@@ -39,7 +39,9 @@ const ADVICE: [(&str, &str); 5] = [
     (
         "status-differs",
         "`throttled` means that the relay's account limit is reached, `takendown` only there is the relay's own \
-         takedown, and an account that has moved away is active only there; see docs/reference/running-a-pds.md",
+         takedown, and an account that has moved away is active only there. \
+         `highwater pds announce --resync --yes` repeats a missed erasure, takedown or lock; see \
+         docs/reference/running-a-pds.md",
     ),
 ];
 

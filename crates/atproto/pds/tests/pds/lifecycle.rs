@@ -175,3 +175,19 @@ fn check(before: &Account, head_block: &bytes::Bytes, change: Change, transition
         assert_eq!(announced_row.unannounced_head(), None, "{context}");
     }
 }
+
+/// Regression: an account that was erased or decommissioned just after a restore stayed active at the relays.
+#[test]
+fn end_of_an_account_that_waits_for_the_plc_directory_is_announced_if_relays_know_it() {
+    let (signing, at) = (key(AccountId(1)), Micros(BEGIN.0 + 1));
+    let signer = Signer { key: &signing, clock_id: CLOCK_ID, rev_min: None };
+    let waiting = StatusFlags { activated: true, until_first_write: true, deactivated: true, ..StatusFlags::default() };
+    for (change, status) in [(Change::Erase, Status::Deleted), (Change::Decommission, Status::Deactivated)] {
+        for is_known in [true, false] {
+            let (account, _) = account(waiting, is_known.then_some(Position::Active), true, &signing);
+            let draft = decide(&account, change, &signer, at).unwrap().unwrap().draft;
+            assert_eq!(kinds(&draft), Vec::from_iter(is_known.then_some(Kind::Account)), "{change:?}");
+            assert_eq!(after(&account, &draft).announced, is_known.then_some(Position::Inactive(status)));
+        }
+    }
+}

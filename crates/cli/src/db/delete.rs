@@ -42,8 +42,12 @@ pub fn run(operand: &Operand, recursive: bool, yes: bool, nodes: Option<&Nodes>,
     let (url, count) = (&subject.url, subject.members.len());
     if !recursive {
         let command = format!("`highwater db delete --recursive {}{}`", quoted(url), key_flag(url));
-        let text =
-            format!("{url} is no database, but has {} below it. {command} deletes them", counted(count, "database"));
+        let contents = match (count, subject.has_files) {
+            (0, true) => "stored files".to_owned(),
+            (_, true) => format!("{} and other files", counted(count, "database")),
+            (_, false) => counted(count, "database"),
+        };
+        let text = format!("{url} is no database, but has {contents} below it. {command} deletes them");
         return Err(exit::coded(Code::NotFound, text));
     }
     if !yes {

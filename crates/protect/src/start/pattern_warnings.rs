@@ -11,6 +11,9 @@ const LITERAL_SIGNS: &str = ",;|$'\"";
 pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &Path) {
     warn_of_ambiguity(pattern, directory);
     warn_of_shell_syntax(pattern, directory);
+    if readings::of(pattern, directory).is_empty() {
+        warn_of_ignored_slash(pattern, directory);
+    }
     if readings::of(pattern, directory).iter().all(|reading| reading.starts_with("*/") || reading.starts_with("**/*/"))
     {
         warn_of_leading_star(pattern, patterns);
@@ -39,12 +42,44 @@ pub(super) fn warn_of_dropped(patterns: &[String], last: &[String], directory: &
     }
 }
 
+/// A plain pattern ignores a leading `./` and a final slash, and so leaves out more than the shell would match.
+fn warn_of_ignored_slash(pattern: &str, directory: &Path) {
+    let relative = pattern.trim_start_matches("./");
+    let names = relative.trim_end_matches('/');
+    if relative != pattern && !names.is_empty() && !names.contains('/') {
+        log!(
+            "warning: {} leaves out that name in every folder, also below {}. If you mean only the top, write `{}`",
+            flag(pattern),
+            directory.display(),
+            flag(&format!("/{relative}"))
+        );
+    }
+    // A name without wildcards is hardly ever that of a folder and of a file.
+    let has_wild_end = names.rsplit('/').next().is_some_and(|name| name.contains(glob::WILDCARDS));
+    if names != relative && has_wild_end && !pattern.starts_with('!') && !readings::is_any_name(names) {
+        let folders_only = directory.join(relative.trim_start_matches('/'));
+        log!(
+            "warning: {} leaves out files too. To match only folders, begin with the directory's own path, as in `{}`",
+            flag(pattern),
+            flag(&folders_only.to_string_lossy())
+        );
+    }
+}
+
 /// For the shell, `*/` can be the directory itself. No reading takes it so, because `*/app.db` may mean only the tenants.
 fn warn_of_leading_star(pattern: &str, patterns: &[String]) {
     let pattern = pattern.trim_start_matches("./");
     let names = Vec::from_iter(pattern.split('/'));
     let stars = names.iter().take_while(|name| readings::is_any_name(name)).count();
     let rest = names[stars..].join("/");
+    if rest.is_empty() && stars > 1 {
+        log!(
+            "warning: {} is read from inside the protected directory, so its first * is not that directory. If you mean \
+             its subfolders, write `{}`",
+            flag(pattern),
+            flag(&format!("/{pattern}"))
+        );
+    }
     let levels = names[..stars].iter().filter(|name| **name != glob::ANY_FOLDERS).count();
     // The path need not exist, since the program may write its secret later.
     let shallower = (0..levels).map(|level| "*/".repeat(level) + &rest);

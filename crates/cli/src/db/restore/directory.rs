@@ -89,9 +89,11 @@ pub(super) fn restore(
     let databases = selected.iter().filter(|(_, database)| existed(database, at));
     let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
     let report = stored.map(|stored| stored.restore_selected(root, &only, &databases)).transpose().map_err(failure)?;
-    let is_live = highwater_protect::files::Status::of(root).is_some()
-        || databases.iter().any(|name| captured::is_captured(&root.join(name)));
-    if is_live && (wanted.is_everything() || failed > 0 || report.as_ref().is_some_and(|it| !it.problems.is_empty())) {
+    let has_captured_name = databases.iter().any(|name| captured::is_captured(&root.join(name)));
+    let is_live = has_captured_name || highwater_protect::files::Status::of(root).is_some();
+    let has_failure = failed > 0 || report.as_ref().is_some_and(|it| !it.problems.is_empty());
+    let will_be_set_aside = has_captured_name && at.is_some();
+    if is_live && (wanted.is_everything() || has_failure || will_be_set_aside) {
         warn_of_live_target(url, root, at);
     }
     let mut page = json!({ "databases": results, "lost": lost });

@@ -227,3 +227,14 @@ fn a_window_for_a_directory_that_stores_nothing_names_the_flag() {
     place.run("protect URL data/ -- true").ok();
     place.run("db retention data/ 7d").fails(3, &["--retention"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_earlier_database_in_the_live_directory_and_a_deletion_of_files_are_explained() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/photo", "tea");
+    place.sql("--files URL data/", "data/a.db", CREATE).ok();
+    std::fs::remove_file(place.path("data/a.db")).unwrap();
+    place.run("restore URL data/ --only a.db --at '0s ago'").fails(0, &["db rollback"]);
+    place.run("db delete URL").fails(3, &["1 database and other files"]);
+}

@@ -317,3 +317,14 @@ fn the_patterns_of_a_run_without_files_are_remembered() {
     place.sql("URL-2 other/ --exclude '*.bak'", "other/app.db", CREATE).ok();
     place.run("protect URL-2 other/ -- true").fails(0, &["the last run had --exclude '*.bak'"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_plain_pattern_that_the_shell_reads_otherwise_gets_a_warning() {
+    let place = Place::new(Kind::Folder);
+    let start = |pattern| place.run(&format!("protect --quiet URL data/ --exclude '{pattern}' -- true"));
+    for (pattern, advised) in [("./*.db", "/*.db"), ("media/*/", "data/media/*/"), ("*/*/*", "/*/*/*")] {
+        start(pattern).fails(0, &[&format!("`--exclude '{advised}'`")]);
+        assert!(!start(advised).fails(0, &[]).contains("warning: --exclude"), "{advised}");
+    }
+}

@@ -16,7 +16,7 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
     }
     if readings::of(pattern, directory).iter().all(|reading| reading.starts_with("*/") || reading.starts_with("**/*/"))
     {
-        warn_of_leading_star(pattern, patterns);
+        warn_of_leading_star(pattern, patterns, directory);
     }
     if pattern.starts_with('!') {
         log!(
@@ -54,9 +54,9 @@ fn warn_of_ignored_slash(pattern: &str, directory: &Path) {
             flag(&format!("/{relative}"))
         );
     }
-    // A name without wildcards is hardly ever that of a folder and of a file.
     let has_wild_end = names.rsplit('/').next().is_some_and(|name| name.contains(glob::WILDCARDS));
-    if names != relative && has_wild_end && !pattern.starts_with('!') && !readings::is_any_name(names) {
+    let may_match_file = || has_wild_end || coverage::matches_a_file(pattern, directory);
+    if names != relative && !pattern.starts_with('!') && !readings::is_any_name(names) && may_match_file() {
         let folders_only = directory.join(relative.trim_start_matches('/'));
         log!(
             "warning: {} leaves out files too. To match only folders, begin with the directory's own path, as in `{}`",
@@ -67,10 +67,18 @@ fn warn_of_ignored_slash(pattern: &str, directory: &Path) {
 }
 
 /// For the shell, `*/` can be the directory itself. No reading takes it so, because `*/app.db` may mean only the tenants.
-fn warn_of_leading_star(pattern: &str, patterns: &[String]) {
+fn warn_of_leading_star(pattern: &str, patterns: &[String], directory: &Path) {
     let pattern = pattern.trim_start_matches("./");
     let names = Vec::from_iter(pattern.split('/'));
-    let stars = names.iter().take_while(|name| readings::is_any_name(name)).count();
+    // The directory may have been given as `.`, or through a link.
+    let paths = [Some(directory.to_owned()), directory.canonicalize().ok()];
+    let fits_directory = |name: &str| {
+        let mut folders = paths.iter().flatten().flat_map(|path| path.iter());
+        name.contains(glob::WILDCARDS) && folders.any(|folder| glob::glob_matches(name, folder))
+    };
+    let before_last = &names[..names.len() - 1];
+    let any_names = names.iter().take_while(|name| readings::is_any_name(name)).count();
+    let stars = any_names.max(before_last.iter().take_while(|name| fits_directory(name)).count());
     let rest = names[stars..].join("/");
     if rest.is_empty() && stars > 1 {
         log!(

@@ -63,6 +63,13 @@ pub(crate) fn has_match(reading: &str, kept: &BTreeSet<String>, directory: &Path
     paths(directory).any(|path| exclusions.matches(directory, &path))
 }
 
+/// Whether the pattern itself names a regular file, rather than a folder above one.
+pub(crate) fn matches_a_file(pattern: &str, directory: &Path) -> bool {
+    let is_match = |path: &Path| is_excluded(&[pattern.to_owned()], path);
+    paths(directory)
+        .any(|path| is_match(&path) && !path.parent().is_some_and(is_match) && directory.join(&path).is_file())
+}
+
 /// `false` if the directory is too large to tell.
 pub(crate) fn matches_any(pattern: &str, directory: &Path) -> bool {
     let exclusions = with_readings(pattern, directory);

@@ -38,8 +38,8 @@ fn read(pattern: &str, roots: &[PathBuf], resolve: impl Fn(&Path) -> Vec<PathBuf
 
 /// Whether these first segments of a pattern are the directory's own path.
 fn names_root(anchor: &Path, prefix: &[&str], roots: &[PathBuf], resolve: impl Fn(&Path) -> Vec<PathBuf>) -> bool {
-    // `*/*.db` means the databases in subfolders, and must not cover those of the root.
-    if prefix.iter().copied().all(is_any_name) {
+    // `*/*.db` and `tenant*/*.db` mean the databases in subfolders, and must not cover those of the root.
+    if prefix.iter().all(|segment| segment.contains(WILDCARDS)) {
         return false;
     }
     let (literal, wild) = prefix.split_at(prefix.iter().take_while(|segment| !segment.contains(WILDCARDS)).count());
@@ -101,7 +101,19 @@ mod tests {
         assert_eq!(readings("data/cache/**"), ["cache/*"]);
         assert_eq!(readings("data/*/"), ["*/"]);
         assert_eq!(readings("sub/./.env"), ["sub/.env"]);
-        for pattern in ["", "/", ".env", "/.env", "/data/.env", "cache/**", "*/*/*.db", "app/.env", "other/data/.env"] {
+        for pattern in [
+            "",
+            "/",
+            ".env",
+            "/.env",
+            "/data/.env",
+            "cache/**",
+            "*/*/*.db",
+            "d*/*.db",
+            "????/*.db",
+            "app/.env",
+            "other/data/.env",
+        ] {
             assert!(readings(pattern).is_empty(), "{pattern}");
         }
     }

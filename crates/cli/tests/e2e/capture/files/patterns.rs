@@ -328,3 +328,14 @@ fn a_plain_pattern_that_the_shell_reads_otherwise_gets_a_warning() {
         assert!(!start(advised).fails(0, &[]).contains("warning: --exclude"), "{advised}");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_pattern_for_subfolders_spares_the_root_and_one_for_a_folder_warns_of_a_file() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/bin/cache", "tea");
+    place
+        .sql("--quiet URL data/ --exclude '[0-9a-f]*/*.db' --exclude cache/", "data/main.db", CREATE)
+        .fails(0, &["matches only in subfolders", "leaves out files too"]);
+    assert_eq!(listed(&place, "URL"), "main.db");
+}

@@ -178,8 +178,8 @@ impl Watcher {
         Ok(changed)
     }
 
-    /// Like [`Self::changed`] without the mounts, and calls `on_close` for each file that a writer has closed, and `on_move` with the
-    /// old and the new path of a rename.
+    /// Like [`Self::changed`] without the mounts, and calls `on_close` for each file that a writer has closed, and
+    /// `on_move` with the old and the new path of a rename.
     pub(crate) fn read_events(
         &mut self,
         mut on_close: impl FnMut(&Path),

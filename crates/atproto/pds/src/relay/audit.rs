@@ -201,7 +201,7 @@ impl Audit {
         self.erasures = Erasures::starting_at(state, AccountId(0));
     }
 
-    /// The comparison of the erased accounts.
+    /// The comparison of the erased, taken-down and locked accounts.
     pub fn erasures(&mut self) -> &mut Erasures {
         &mut self.erasures
     }

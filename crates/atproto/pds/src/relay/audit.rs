@@ -52,8 +52,6 @@ pub struct Audit {
     scanned: u64,
     /// Where the audit began at startup, until a difference has prompted the search for a rollback.
     started_after: Option<u64>,
-    /// The revision is optional in the lexicon, so its absence counts only at a relay that has given one.
-    reports_revs: bool,
     failures: u32,
     look_up_from: u64,
     pub(super) erasures: Erasures,
@@ -162,10 +160,10 @@ impl Audit {
     pub fn looked_up(&mut self, now: u64, account: AccountId, lookup: &Lookup) -> Option<RangeInclusive<u64>> {
         self.failures = if matches!(lookup, Lookup::Failed(_)) { self.failures.saturating_add(1) } else { 0 };
         self.look_up_from = now + PAUSE.delay(self.failures);
-        self.reports_revs |= matches!(lookup, Lookup::Active(Some(_)));
         let has_room = self.lacking().count() < LACKING_MAX;
         let lacks = |rev| match lookup {
-            Lookup::Active(held) => self.reports_revs && *held < Some(rev),
+            // indigo gives no revision until it has accepted a commit.
+            Lookup::Active(held) => *held < Some(rev),
             // A takedown is the relay's choice, and any other status may be an earlier one from this server.
             Lookup::Inactive(status) => status.as_deref() == Some("throttled"),
             other => *other == Lookup::NotFound,
@@ -201,7 +199,7 @@ impl Audit {
         self.erasures = Erasures::starting_at(state, AccountId(0));
     }
 
-    /// The comparison of the erased, taken-down and locked accounts.
+    /// The comparison of the erased and inactive accounts.
     pub fn erasures(&mut self) -> &mut Erasures {
         &mut self.erasures
     }

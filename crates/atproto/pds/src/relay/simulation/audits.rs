@@ -17,6 +17,17 @@ fn dropped_account_is_found_whatever_the_relay_counts() {
     }
 }
 
+/// Regression: the status was healthy while the relay rejected every commit, as it does if this server's clock is ahead.
+#[test]
+fn account_without_a_revision_at_the_relay_is_a_notice() {
+    let (mut world, mut random) = with_reading_relay(0, 130);
+    world.restart();
+    world.relay.lookup = Some(Lookup::Active(None));
+    world.write(1);
+    world.run(60, &mut random);
+    assert!(world.has_notice("--resync"));
+}
+
 /// Regression: the posts of an account above a relay's limit were dropped, also for good once the limit was raised,
 /// and the status showed nothing.
 #[test]
@@ -123,7 +134,7 @@ fn failed_lookups_are_repeated_and_the_finding_matches_the_golden_file() {
 #[test]
 fn busy_pds_makes_few_lookups_and_raises_no_false_alarm() {
     let taken_down = Lookup::Inactive(Some("takendown".into()));
-    for (lookup, seconds) in [(Lookup::NotFound, 15), (Lookup::Active(None), 300), (taken_down, 300)] {
+    for (lookup, seconds) in [(Lookup::NotFound, 15), (Lookup::Active(None), 15), (taken_down, 300)] {
         let (mut world, mut random) = with_reading_relay(0, 130);
         world.restart();
         world.requests = 0;

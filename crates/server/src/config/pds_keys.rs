@@ -33,7 +33,7 @@ pub const KEYS: [Key; 38] = [
     Key {
         name: "pds.announce",
         default: "on-activation",
-        help: "When to announce a new account to relays: on-activation or on-first-write",
+        help: "When to announce a new did:web account to relays: on-activation or on-first-write",
     },
     Key { name: "pds.events_hours", default: "72", help: "Hours to retain firehose events for replay" },
     Key {

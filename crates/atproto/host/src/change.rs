@@ -150,7 +150,7 @@ impl Host {
     /// applied and announced.
     pub fn change(&self, caller: impl Into<Caller>, change: Change) -> PendingResult<bool> {
         // Only restrictions may use the space reserved in a nearly full WAL. Changes that restore access can wait.
-        let urgent = matches!(change, Change::Lock | Change::TakeDown | Change::Erase | Change::Decommission);
+        let urgent = change.is_restriction();
         let build = move |open_transaction: &mut Transaction<'_>| build_change(open_transaction, change, urgent);
         let (caller, absent) = (caller.into(), Refused::NoAccount);
         match urgent {
@@ -222,6 +222,11 @@ impl Host {
         self.announce_again(account, |open| Ok(boot::repeat_status(open.row(), open.at)?))
     }
 
+    /// Sends `#account` for a relay that shows the account with a wrong status, even if it is unannounced here.
+    pub fn correct_status(&self, account: AccountId) -> PendingResult<()> {
+        self.announce_again(account, |open| Ok(boot::correct_status(open.row(), open.at)))
+    }
+
     fn resync_events(open: &mut Transaction<'_>) -> Result<Draft, Refused> {
         transaction::may_write(open.row())?;
         let head = open.row().head.ok_or(highwater_pds::Refused::NotActivated)?;
@@ -244,7 +249,8 @@ impl Host {
 fn build_change(open_transaction: &mut Transaction<'_>, change: Change, urgent: bool) -> Result<Built<bool>, Refused> {
     let key = open_transaction.key()?;
     let row = open_transaction.row();
-    let transition = lifecycle::decide(row, change, &open_transaction.signer(key), open_transaction.at)?;
+    let decide = if open_transaction.was_restored() { lifecycle::decide_restored } else { lifecycle::decide };
+    let transition = decide(row, change, &open_transaction.signer(key), open_transaction.at)?;
     let Some(Transition { draft, fallback }) = transition else { return Ok(Built::nothing(open_transaction, false)) };
     let has_no_commit = row.head.is_none();
     let tree = has_no_commit.then(|| {

@@ -193,6 +193,11 @@ impl<'a> Transaction<'a> {
         &self.pending().row
     }
 
+    /// Whether the account was in the backup of the last restore.
+    pub fn was_restored(&self) -> bool {
+        highwater_pds::restore::was_restored(&self.shared.state(), self.row())
+    }
+
     /// Whether the account has pending transactions.
     pub fn is_ahead(&self) -> bool {
         !self.slot.is_settled()

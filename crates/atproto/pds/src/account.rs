@@ -145,11 +145,23 @@ impl StatusFlags {
         }
     }
 
+    /// The status for relays that must not show the account, although it is not announced.
+    pub(crate) fn withdrawn_status(self) -> Status {
+        match self.position_from_flags() {
+            Position::Inactive(status) => status,
+            Position::Active => Status::Deactivated,
+        }
+    }
+
+    /// Whether the operator has hidden or ended the account.
+    pub(crate) fn is_restricted(self) -> bool {
+        self.suspended || self.taken_down || self.decommissioned || self.erased
+    }
+
     /// Whether it may write now.
     #[must_use]
     pub fn may_write(self) -> bool {
-        let stopped = self.suspended || self.taken_down || self.deactivated || self.decommissioned || self.erased;
-        self.activated && !stopped
+        self.activated && !self.deactivated && !self.is_restricted()
     }
 
     pub(crate) fn encode(self, out: &mut Writer) {

@@ -8,7 +8,7 @@ use crate::draft::Draft;
 use crate::sequence::Sequence;
 use crate::state::State;
 use crate::time::Micros;
-use crate::transaction::{Refused, announce_head, announce_status, catch_up};
+use crate::transaction::{Refused, announce_head, announce_status, catch_up, withdraw};
 use crate::witness::Witness;
 use bytes::Bytes;
 use std::fmt;
@@ -56,6 +56,15 @@ pub fn resync(account: &Account, head_block: &Bytes, at: Micros) -> Result<Draft
 /// [`Refused::NotActivated`] if relays must not hear of the account yet.
 pub fn repeat_status(account: &Account, at: Micros) -> Result<Draft, Refused> {
     Ok(announce_status(Draft::new(at), account, account.position().ok_or(Refused::NotActivated)?))
+}
+
+/// Builds `#account` for a relay that shows the account with a wrong status. An unannounced one is sent as inactive.
+#[must_use]
+pub fn correct_status(account: &Account, at: Micros) -> Draft {
+    match account.position() {
+        Some(position) => announce_status(Draft::new(at), account, position),
+        None => withdraw(Draft::new(at), account, account.standing),
+    }
 }
 
 /// Puts `#identity` before an account's other events, for a relay that has never heard of it.

@@ -12,7 +12,7 @@ use crate::frame;
 use crate::private::BROWSERS;
 use crate::record::Fact;
 use crate::time::Micros;
-use crate::transaction::{Refused, Signer, announce_commit, announce_fresh, announce_status, head_of};
+use crate::transaction::{Refused, Signer, announce_commit, announce_fresh, announce_status, head_of, withdraw};
 use highwater_base::planted::{self, Bug};
 
 /// When a new account is announced to relays.
@@ -48,6 +48,14 @@ pub enum Change {
     Decommission,
 }
 
+impl Change {
+    /// Whether the operator hides or ends the account with it.
+    #[must_use]
+    pub fn is_restriction(self) -> bool {
+        matches!(self, Self::Lock | Self::TakeDown | Self::Erase | Self::Decommission)
+    }
+}
+
 /// The transaction for a status change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Transition {
@@ -67,7 +75,8 @@ pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) ->
     let mut flags = flags_after(account.standing, change)?;
     // A restore silences an account until the PLC directory confirms it. Nothing asks about one that has ended, so
     // relays that know it must be told now.
-    if (flags.erased || flags.decommissioned) && account.announced.is_some() {
+    let is_known = account.announced.is_some_and(|announced| account.is_plc() || announced == Position::Active);
+    if (flags.erased || flags.decommissioned) && is_known {
         flags.until_first_write = false;
     }
     let changed = flags != account.standing;
@@ -87,7 +96,7 @@ pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) ->
     if begins && position.is_some() {
         draft = draft.frame(account.id, frame::identity(&account.did, &account.handle, at));
     }
-    if let Some(position) = position.filter(|position| active || Some(*position) != account.announced) {
+    if let Some(position) = position.filter(|position| active || begins || Some(*position) != account.announced) {
         draft = announce_status(draft, account, position);
     }
     if begins && account.head.is_none() {
@@ -106,6 +115,25 @@ pub fn decide(account: &Account, change: Change, signer: &Signer, at: Micros) ->
     }
     let fallback = (changed && draft.has_frames()).then_some(fallback);
     Ok(Some(Transition { draft, fallback }))
+}
+
+/// Like [`decide`], for an account that [was restored](crate::restore::was_restored). Relays may know it from the lost
+/// run, so a restriction is sent even while the account is unannounced here.
+/// # Errors
+/// [`Refused`] if the account's status does not allow the change.
+pub fn decide_restored(
+    account: &Account,
+    change: Change,
+    signer: &Signer,
+    at: Micros,
+) -> Result<Option<Transition>, Refused> {
+    let Some(transition) = decide(account, change, signer, at)? else { return Ok(None) };
+    let flags = flags_after(account.standing, change)?;
+    if !change.is_restriction() || transition.draft.has_frames() || flags.position().is_some() {
+        return Ok(Some(transition));
+    }
+    let fallback = Some(transition.draft.clone());
+    Ok(Some(Transition { draft: withdraw(transition.draft, account, flags), fallback }))
 }
 
 /// Builds the transaction that creates an account and optionally activates it.

@@ -283,6 +283,13 @@ pub fn unannounced(state: &State) -> impl Iterator<Item = &Account> {
     state.by_did_order().filter(|account| account.position().is_none() && !account.standing.erased)
 }
 
+/// Whether the account was in the backup of the last restore.
+#[must_use]
+pub fn was_restored(state: &State, account: &Account) -> bool {
+    // A restore gives each account a commit, which one that was created in the same instant may lack.
+    account.head.is_some() && state.restore.as_ref().is_some_and(|restore| account.created <= restore.begun)
+}
+
 /// Stores a fresh commit, without an event, for an account that `unannounced` returned. Its eventual announcement then
 /// carries a `#sync` that is newer than every commit of the lost run. A resumed restore may sign it again, since it was
 /// never sent.

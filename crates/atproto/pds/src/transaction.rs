@@ -175,6 +175,17 @@ pub(crate) fn announce_status(draft: Draft, account: &Account, position: Positio
     if active(Bug::ForgetAnnounced) { draft } else { draft.fact(Fact::Announced(account.id, position)) }
 }
 
+/// Adds an `#account` that hides an account which is unannounced here, and has or is about to have `flags`.
+pub(crate) fn withdraw(draft: Draft, account: &Account, flags: crate::StatusFlags) -> Draft {
+    let position = Position::Inactive(flags.withdrawn_status());
+    // Until a `did:plc` account counts as announced, an import may replace its repository.
+    if account.is_plc() && account.announced.is_none() {
+        let frame = frame::account(&account.did, position, draft.at);
+        return draft.frame(account.id, frame);
+    }
+    announce_status(draft, account, position)
+}
+
 /// Adds `#sync` for the existing head. Nothing is signed.
 pub(crate) fn announce_head(
     draft: Draft,

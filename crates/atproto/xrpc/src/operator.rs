@@ -70,7 +70,7 @@ pub trait Announcer: Send + Sync + 'static {
     /// Every active account has been sent again, with its identity.
     fn accounts_resent(&self) {}
 
-    /// A resync has left out the erased, taken-down and locked accounts, so the relays are asked about those.
+    /// A resync has left out the erased and inactive accounts, so the relays are asked about those.
     fn compare_hidden_accounts(&self) {}
 
     /// Asks the relay with this URL about an account, and waits for the response. `None` if it is not configured.

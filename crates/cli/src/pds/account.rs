@@ -121,7 +121,12 @@ fn show(one: &AccountArguments) -> Result<()> {
 /// Describes the status last announced on the firehose, and whether a newer one is waiting to be announced.
 fn announcement(account: &Account) -> String {
     let (now, announced) = (position(&account.position), position(&account.announced));
-    if now == announced { announced } else { format!("{announced} (announcement pending)") }
+    if now == announced || is_withdrawn(account) { announced } else { format!("{announced} (announcement pending)") }
+}
+
+/// Whether relays have been told to hide an account that is not announced, as they may be after a restore.
+fn is_withdrawn(account: &Account) -> bool {
+    account.position.is_none() && account.announced.as_ref().is_some_and(|announced| !announced.active)
 }
 
 fn change(one: &AccountArguments, what: &str) -> Result<()> {
@@ -139,7 +144,7 @@ fn print_result(account: &Value, target: &Target) -> Result<()> {
     if account.changed == Some(false) {
         eprintln!("highwater: nothing was changed: the account was already in that state");
     }
-    if account.position == account.announced {
+    if account.position == account.announced || is_withdrawn(&account) {
         return Ok(());
     }
     if account.position.is_none() {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use highwater_disk::SimDisk;
 use highwater_host::files;
 use highwater_host::layout::Paths;
-use highwater_host::{Change, mark_restored};
+use highwater_host::{Change, NewAccount, mark_restored};
 use highwater_pds::AccountId;
 use highwater_repo::Commit;
 use highwater_repo::car;
@@ -233,4 +233,36 @@ fn future_cursor_is_rejected_with_advice() {
     let server = Server::with(&lost.copy, &lost.clock, options());
     let refused = server.host.subscribe(Some(newest_lost)).expect_err("the operator forgot the marker");
     assert!(matches!(refused, highwater_host::CursorRefused::Future { cursor, .. } if cursor == newest_lost));
+}
+
+/// Regression: an account that only the lost run had announced stayed active at the relays after its erasure.
+#[test]
+fn restriction_of_an_unannounced_account_is_sent_only_if_it_was_restored() {
+    let create_inactive = |server: &mut Server| {
+        let pending = server.host.create_account(NewAccount { activate: false, ..support::new_account() });
+        server.settle(pending).expect("created")
+    };
+    let statuses = [
+        (Change::Lock, "suspended"),
+        (Change::TakeDown, "takendown"),
+        (Change::Decommission, "deactivated"),
+        (Change::Erase, "deleted"),
+    ];
+    for (change, status) in statuses {
+        let (disk, clock) = (SimDisk::new(1), ManualClock::new());
+        let mut server = Server::with(&disk, &clock, options());
+        let restored = create_inactive(&mut server);
+        drop((server.worker, server.host));
+        let copy = disk.fork(2);
+        mark_restored(&copy, Path::new(DATA), 7, (None, None)).expect("marked");
+        let mut server = Server::with(&copy, &clock, options());
+        clock.advance(1_000);
+        for account in [create_inactive(&mut server), restored] {
+            assert_eq!(server.frames(), Vec::<Bytes>::new(), "{change:?}");
+            let pending = server.host.change(account, change);
+            assert_eq!(server.settle(pending), Ok(true));
+        }
+        let sent = Vec::from_iter(server.frames().iter().map(|frame| Message::of(frame).text("status")));
+        assert_eq!(sent, [Some(status.to_owned())]);
+    }
 }

@@ -57,10 +57,17 @@ fn rank(row: &Account) -> impl Ord + use<> {
     Reverse((row.position() == Some(Position::Active), row.head.map(|head| head.rev)))
 }
 
-/// The account that an announcement begins with, and whose status a probe repeats.
+/// The account that an announcement begins with.
 #[must_use]
 pub fn first_account(state: &State) -> Option<AccountId> {
     hosted(state).min_by_key(|row| rank(row)).map(|row| row.id)
+}
+
+/// The account whose status a probe repeats. Once every account has ended, a relay's cursor can still rest.
+#[must_use]
+pub fn probe_account(state: &State) -> Option<AccountId> {
+    let ended = || state.by_did_order().find(|row| row.position().is_some() && row.announced.is_some());
+    first_account(state).or_else(|| ended().map(|row| row.id))
 }
 
 /// What is stored about a relay.

@@ -238,7 +238,7 @@ impl World {
         let Some(account) = self.health.erasure_to_look_up(now) else { return };
         self.requests += 1;
         let lookup = self.repo_status(account);
-        if self.health.audit().erasures().looked_up(now, &self.state.accounts[&account], &lookup) {
+        if self.health.audit().erasures().looked_up(now, &self.state, &self.state.accounts[&account], &lookup) {
             assert!(!self.is_idle, "seed {}: an erasure after an idle startup", self.seed);
             self.send(account.0, false);
             self.health.audit().erasures().repeated(account);

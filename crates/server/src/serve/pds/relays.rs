@@ -256,7 +256,7 @@ impl Relays {
     }
 
     fn probe(&self, relay: &Relay) {
-        let Some(account) = self.host.state(introduction::first_account) else { return };
+        let Some(account) = self.host.state(introduction::probe_account) else { return };
         let _probing = self.probing.locked();
         let before = self.host.state(|state| state.sequence.durable);
         if let Err(error) = self.host.repeat_status(account).wait() {

@@ -47,8 +47,8 @@ impl Health {
         self.verdict == Verdict::Current && self.last_check == Response::NoCursor && self.audit.is_pending()
     }
 
-    /// The erased, taken-down or locked account to look up now. That can lead to an event, so neither a startup nor a
-    /// subscriber allows it.
+    /// The erased or inactive account to look up now. That can lead to an event, so neither a startup nor a subscriber
+    /// allows it.
     #[must_use]
     pub fn erasure_to_look_up(&self, now: u64) -> Option<AccountId> {
         self.audit.erasures.next_account(now).filter(|_| self.phase == Phase::Active)

@@ -15,9 +15,9 @@ impl Health {
             ),
             _ if self.audit.lacks_commits() => Some(
                 "has missed commits that its cursor has passed. Run `highwater pds announce --resync --yes`. It skips \
-                 posts after a restore that was not marked, and drops them while DID resolution fails or gives another \
-                 PDS or key. `highwater pds check-relay` lists the accounts that still differ. If it shows \
-                 `throttled`, first ask the relay's operator for a higher account limit",
+                 posts after a restore that was not marked, and drops them while this PDS's clock is ahead, or DID \
+                 resolution fails or gives another PDS or key. `highwater pds check-relay` lists the accounts that \
+                 still differ. If it shows `throttled`, first ask the relay's operator for a higher account limit",
             ),
             Verdict::Unknown(Doubt::Inherited) => Some(
                 "has not reported what it has read since this PDS was upgraded or taken over. To find out whether it \
@@ -39,7 +39,7 @@ impl Health {
                  connected. To ask it to connect, run `highwater pds announce --force`",
             ),
             _ if self.audit.erasures.is_pending() => Some(
-                "may still have taken-down, locked or erased accounts, which this PDS looks up there one by one. After a \
+                "may still show inactive or erased accounts, which this PDS looks up there one by one. After a \
                  restart, `highwater pds announce --force` continues that. `highwater pds check-relay` shows why lookups fail",
             ),
             _ => None,

@@ -65,3 +65,20 @@ fn resync_repeats_a_lock_that_the_relay_has_dropped() {
     read_until(&mut socket, "deleted");
     read_until(&mut socket, "suspended");
 }
+
+/// Regression: the relay kept the lost run's posts of an account that was still inactive in the backup.
+#[test]
+fn restore_hides_an_account_that_only_the_lost_run_announced() {
+    let (folder, relay) = (folder(), Relay::start());
+    *relay.repo_response.lock().expect("intact") = (200, r#"{"active":true}"#.to_owned());
+    let mut server = start_with_relay(folder.path(), &relay, false);
+    server.restart();
+    create(&server, &[]);
+    create(&server, &["--inactive"]);
+    server.terminate();
+    highwater(["pds", "mark-restored", "--data", text(&server.data)]).ok();
+    server.restart();
+    let mut socket = subscribe(&server, "?cursor=3");
+    operate(&server, &["announce"]);
+    read_until(&mut socket, "deactivated");
+}

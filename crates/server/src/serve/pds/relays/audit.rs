@@ -34,14 +34,17 @@ impl Relays {
         }
     }
 
-    /// Looks up at most one erased, taken-down or locked account, and repeats its status if the relay has missed it.
+    /// Looks up at most one erased or inactive account, and repeats its status if the relay has missed it.
     pub(super) fn compare_erasure(&self, relay: &Relay) {
         let Some(account) = relay.lock_state().health.erasure_to_look_up(self.clock.monotonic()) else { return };
         let Some(row) = self.host.state(|state| state.accounts.get(&account).cloned()) else { return };
         let lookup = self.repo_status(relay, row.did.as_str()).unwrap_or_else(|why| Lookup::Failed(why.to_string()));
-        let is_missed = relay.lock_state().health.audit().erasures().looked_up(self.clock.monotonic(), &row, &lookup);
+        let mut relay_state = relay.lock_state();
+        let erasures = relay_state.health.audit().erasures();
+        let is_missed = self.host.state(|state| erasures.looked_up(self.clock.monotonic(), state, &row, &lookup));
+        drop(relay_state);
         if is_missed {
-            match self.host.repeat_status(account).wait() {
+            match self.host.correct_status(account).wait() {
                 Ok(()) => relay.lock_state().health.audit().erasures().repeated(account),
                 Err(error) => {
                     tracing::warn!(event = "resync_failed", relay = relay.url, %error, "cannot repeat an erasure; retrying");

@@ -3,7 +3,9 @@
 use super::database::read_privacy_and_head;
 use crate::db::failure::failure;
 use crate::db::local::disk;
+use crate::db::names::stream_url;
 use crate::db::selection::{Only, Selection, existed};
+use crate::db::subject::url_of;
 use crate::db::{captured, files, holder, times, whole};
 use crate::exit::{self, Status};
 use crate::output::{self, Progress};
@@ -38,7 +40,7 @@ pub(super) fn restore(
         let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
         let mut progress = Progress::new("restoring");
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
-        let url = crate::db::names::stream_url(url, name);
+        let url = stream_url(url, name);
         let privacy = read_privacy_and_head(&url, file, nodes.cloned())?;
         let restored =
             restore::restore_recent(&disk(), &url, file, mode, client, &mut report).inspect_err(|error| {
@@ -94,7 +96,7 @@ pub(super) fn restore(
     let has_failure = failed > 0 || report.as_ref().is_some_and(|it| !it.problems.is_empty());
     let will_be_set_aside = has_captured_name && at.is_some();
     if is_live && (wanted.is_everything() || has_failure || will_be_set_aside) {
-        warn_of_live_target(url, root, at);
+        warn_of_live_target(url, root, at, is_stored_at(root, url, &databases));
     }
     let mut page = json!({ "databases": results, "lost": lost });
     if let Some(report) = &report {
@@ -159,13 +161,27 @@ fn oldest_commit_after(database: &Database, at: Option<Millis>) -> Option<NonZer
     if oldest.time_ms? > at?.0 { NonZeroU64::new(oldest.commit) } else { None }
 }
 
-pub(super) fn warn_of_live_target(url: &str, target: &Path, at: Option<Millis>) {
+/// `is_own` says that the target is stored at `url`. A rollback of another URL would undo another application's writes.
+pub(super) fn warn_of_live_target(url: &str, target: &Path, at: Option<Millis>, is_own: bool) {
+    let advice = if is_own {
+        let time = times::show(at).unwrap_or("TIME".to_owned());
+        let rollback = format!("highwater db rollback {} --at {time}{}", quoted(url), key_flag(url));
+        format!("To take all of it back to an earlier time, run `{rollback}`, and start again")
+    } else {
+        format!("It is not stored at {url}, so restore into a new directory instead")
+    };
     eprintln!(
         "highwater: warning: {} belongs to `protect`, and a restore replaces nothing in it, but adds what is missing. \
-         Move an ordinary file away to restore it. A start would set a restored database aside. To take all of it back to an earlier time, run `highwater db rollback {} --at {}{}`, and start again",
-        target.display(),
-        quoted(url),
-        times::show(at).unwrap_or("TIME".to_owned()),
-        key_flag(url)
+         Move an ordinary file away to restore it. A start would set a restored database aside. {advice}",
+        target.display()
     );
+}
+
+fn is_stored_at(root: &Path, url: &str, databases: &[&str]) -> bool {
+    let url = url.trim_end_matches('/');
+    let is_member = |name: &&str| url_of(&root.join(name)) == stream_url(url, name);
+    match highwater_protect::files::Status::of(root) {
+        Some(files) => files.url == url,
+        None => databases.iter().any(is_member),
+    }
 }

@@ -5,6 +5,7 @@ mod directory;
 
 use super::local::{absolute, connect_options};
 use super::selection::{self, Only, Selection};
+use super::subject::url_of;
 use super::{captured, files, holder, list, oldest, protect, times, whole};
 use crate::addresses::has_database_extension;
 use crate::exit::{self, Status};
@@ -93,7 +94,7 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         return Ok(());
     };
     if captured::is_captured(file) {
-        directory::warn_of_live_target(url, file, at);
+        directory::warn_of_live_target(url, file, at, url_of(file) == url.trim_end_matches('/'));
     }
     if exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
         return Err(error);

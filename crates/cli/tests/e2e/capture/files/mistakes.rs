@@ -230,6 +230,23 @@ fn a_window_for_a_directory_that_stores_nothing_names_the_flag() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_restore_into_another_application_advises_no_rollback() {
+    for files in ["", "--files"] {
+        let place = Place::new(Kind::Folder);
+        place.sql(&format!("{files} URL data/"), "data/a.db", CREATE).ok();
+        place.sql(&format!("{files} URL-staging staging/"), "staging/a.db", CREATE).ok();
+        for (target, is_own) in [("data", true), ("staging", false)] {
+            for operands in [format!("URL {target}/"), format!("URL/a.db {target}/a.db")] {
+                let said = place.run(&format!("restore {operands}")).stderr;
+                assert!(said.contains("belongs to `protect`"), "{operands}: {said}");
+                assert_eq!(said.contains("db rollback"), is_own, "{operands}: {said}");
+            }
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn an_earlier_database_in_the_live_directory_and_a_deletion_of_files_are_explained() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/photo", "tea");

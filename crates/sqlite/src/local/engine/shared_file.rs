@@ -103,8 +103,9 @@ pub(crate) fn serve_request(disk: &dyn Disk, layout: &Layout) -> io::Result<()> 
     remove_if_exists(disk, &request_path(layout)).and(linked)
 }
 
+/// Creates a file without a name, and gives it one.
 #[cfg(target_os = "linux")]
-mod system {
+pub(crate) mod system {
     use rustix::fs::{AtFlags, CWD, Mode, OFlags};
     use std::path::Path;
     use std::{fs, io};

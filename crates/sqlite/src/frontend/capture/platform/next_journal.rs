@@ -6,13 +6,12 @@
 use super::interface::{Guard, Part};
 use super::os::{Access, LockFile, if_found};
 use super::read_only::path_of;
-use rustix::fs::{AtFlags, CWD, Mode, OFlags};
-use rustix::io::Errno;
+use crate::local::engine::shared_file::system as unnamed;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::{MetadataExt as _, fchown};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// A writer that has had no journal for this long has paused by itself.
@@ -48,22 +47,21 @@ pub(super) fn lease(database: &Path) -> io::Result<Option<Guard>> {
     journal.0.set_permissions(found.permissions())?;
     fchown(&journal.0, Some(found.uid()), Some(found.gid()))?;
     // A link replaces no file, so it cannot take the place of a journal that holds pages.
-    let link = || match rustix::fs::linkat(CWD, proc_path(&journal.0), CWD, &path, AtFlags::SYMLINK_FOLLOW) {
-        Err(Errno::EXIST) => Ok(None),
-        linked => Ok(Some(linked?)),
+    let link = || match unnamed::link(&proc_path(&journal.0), &path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(None),
+        linked => linked.map(Some),
     };
     Ok(retry_for(LINK_TIME_MAX, link)?.map(|()| Box::new(journal) as Guard))
 }
 
 /// The result can only read, as a lease requires.
 fn create_unnamed(folder: &Path) -> io::Result<LockFile> {
-    let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-    let created = File::from(rustix::fs::open(folder, flags, Mode::RUSR | Mode::WUSR)?);
+    let created = unnamed::create_in(folder)?;
     File::open(proc_path(&created)).map(LockFile)
 }
 
-fn proc_path(file: &File) -> String {
-    format!("/proc/self/fd/{}", file.as_raw_fd())
+fn proc_path(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
 }
 
 fn retry_for<T>(time: Duration, attempt: impl Fn() -> io::Result<Option<T>>) -> io::Result<Option<T>> {

@@ -34,6 +34,7 @@ use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, WriterRe
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
+use summary::Summary;
 
 /// Each start may restore a database, with its own buffers and connections.
 const WORKING_MAX: usize = 16;
@@ -117,9 +118,15 @@ pub(crate) fn run(
     Ok(Ready { tree, files, ownerships, ..ready })
 }
 
-fn announce(summary: &str, ownership: &Ownership) {
+fn announce(summary: &Summary, ownership: &Ownership) {
     let earlier = ownership.earlier_host().map(|host| format!(". It takes over from the host {host}"));
-    note!("{summary}{}", earlier.unwrap_or_default());
+    let line = format!("{}{}", summary.text, earlier.unwrap_or_default());
+    // `--quiet` must not hide that the data may be elsewhere.
+    if summary.is_empty {
+        log!("{line}");
+    } else {
+        note!("{line}");
+    }
 }
 
 impl Start<'_> {

@@ -9,21 +9,28 @@ use std::sync::Arc;
 
 const IF_UNEXPECTED: &str = "If you expected data, check that URL and any mount; --must-exist refuses such a start";
 
+pub(super) struct Summary {
+    pub text: String,
+    /// The program starts without a database, which a wrong URL or a missing mount can cause.
+    pub is_empty: bool,
+}
+
 fn size(database: &Database) -> u64 {
     database.name.file.metadata().map_or(0, |file| file.len())
 }
 
-pub(super) fn of_file(database: &Database) -> String {
+pub(super) fn of_file(database: &Database) -> Summary {
     let (file, url, size) = (database.name.file.display(), &database.name.url, HumanBytes(size(database)));
-    match database.capture.started() {
+    let text = match database.capture.started() {
         Started::Restored(commit) => format!("{file}: restored to commit {commit} ({size}) from {url}"),
         Started::Continued(commit) => format!("{file}: continued at commit {commit} of {url}"),
         Started::Uploading => format!("{file}: uploading the existing file ({size}) to {url}"),
         _ => format!("{file}: found no database here or at {url}, and starts empty. {IF_UNEXPECTED}"),
-    }
+    };
+    Summary { text, is_empty: database.capture.started() == Started::Empty }
 }
 
-pub(super) fn of_directory(databases: &[Arc<Database>], files: Option<&Opening>, url: &str) -> String {
+pub(super) fn of_directory(databases: &[Arc<Database>], files: Option<&Opening>, url: &str) -> Summary {
     let amount = |is_kind: fn(Started) -> bool| {
         Amount::of(databases.iter().filter(|it| is_kind(it.capture.started())).map(|it| size(it)))
     };
@@ -39,7 +46,7 @@ pub(super) fn of_directory(databases: &[Arc<Database>], files: Option<&Opening>,
         parts.extend(what.map(|what| format!("{verb} {what}{place}")));
     }
     let is_empty = amount(|it| it != Started::Empty).count == 0 && !files.is_some_and(Opening::has_stored_files);
-    match (is_empty, parts.is_empty()) {
+    let text = match (is_empty, parts.is_empty()) {
         (true, true) => format!("found no database here or at {url}, and starts empty. {IF_UNEXPECTED}"),
         (true, false) => format!(
             "{}. That URL held nothing, and there is no database here, so any database starts empty. {IF_UNEXPECTED}",
@@ -47,7 +54,8 @@ pub(super) fn of_directory(databases: &[Arc<Database>], files: Option<&Opening>,
         ),
         (false, true) => format!("continued at {url}"),
         (false, false) => parts.join(", "),
-    }
+    };
+    Summary { text, is_empty }
 }
 
 /// Such as `1 database and 2 files (8.00 KiB)`. `None` if there is neither.

@@ -267,6 +267,15 @@ mod tests {
     }
 
     #[test]
+    fn record_with_negations_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-negations.json"));
+        let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
+        let is_excluded = |path: &str| record.excluded.matches("/volume".as_ref(), path.as_ref());
+        assert_eq!(["new.db", "app.db"].map(is_excluded), [true, false]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
     fn record_with_an_old_name_is_read_and_written_unchanged() {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-renamed.json"));
         let record: DirectoryRecord = serde_json::from_str(golden).unwrap();

@@ -6,8 +6,9 @@ use crate::config::{Catalog, Config, Contact};
 use crate::error::Result;
 use crate::files::{PathKind, Remembered, Selector, Stored};
 use crate::inventory::last_exclusions;
+use crate::record;
 use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
-use crate::tree::exclude::{Exclusions, is_excluded, is_negated, with_folders};
+use crate::tree::exclude::{Exclusions, is_excluded, with_folders};
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, coverage, glob, names, readings};
 use highwater_sqlite::capture::Options;
@@ -33,9 +34,10 @@ pub(super) fn decide(
     if wanted.is_empty() {
         return Ok(exclusions);
     }
+    exclusions.read_negations(&config.path);
     let stored = find_stored(config, catalog, &exclusions, contact)?;
     for (reading, pattern) in wanted {
-        if let Some(kept) = stored.spared_by(&reading, &pattern, patterns, &config.path) {
+        if let Some(kept) = stored.spared_by(&reading, &pattern, &exclusions, &config.path) {
             exclusions.readings.insert(reading, kept);
         }
     }
@@ -96,7 +98,7 @@ impl Known {
         &self,
         reading: &str,
         pattern: &str,
-        patterns: &[String],
+        given: &Exclusions,
         directory: &Path,
     ) -> Option<BTreeSet<String>> {
         let (stored, last) = match self {
@@ -110,13 +112,14 @@ impl Known {
             }
         };
         let (mut matched, mut has_only_files) = (BTreeSet::new(), true);
-        for (path, kind) in stored.iter().filter(|(path, _)| !is_excluded(patterns, path)) {
+        for (path, kind) in stored.iter().filter(|(path, _)| !is_excluded(&given.plain, path)) {
             // A file such as `trade-journal` is left out together with `trade`.
             let owner = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
             let is_folder = |it: &Path| it != path || *kind == PathKind::Folder;
-            for name in with_folders(path).chain(owner.as_deref()).filter(|it| {
-                readings::matches(reading, it, is_folder) && !is_negated(patterns, directory, it, is_folder(it))
-            }) {
+            for name in with_folders(path)
+                .chain(owner.as_deref())
+                .filter(|it| readings::matches(reading, it, is_folder) && !given.is_negated(it, is_folder(it)))
+            {
                 matched.insert(name.to_string_lossy().into_owned());
                 has_only_files &= !is_folder(name) && *kind != PathKind::Database;
             }
@@ -193,7 +196,11 @@ fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTr
     let listing = outlast(url, timeout, || catalog.list(url))?;
     let options = Options { timeout, ..config.options.clone() };
     let files = if listing.catalogs.contains("") { Stored::salvage(url, &options)? } else { None };
-    let databases = listing.databases.iter().filter(|name| !files.as_ref().is_some_and(|files| files.is_deleted(name)));
+    // A member whose stream is lost was stored too, and this disk may have its only copy.
+    let mut members = record::read(url, &options)?.members;
+    members.remove(record::FILES);
+    let databases =
+        listing.databases.union(&members).filter(|name| !files.as_ref().is_some_and(|files| files.is_deleted(name)));
     let everything = Selector::Path(PathBuf::new());
     let others = files.iter().flat_map(|files| files.list(&everything)).map(|listed| (listed.path.into(), listed.kind));
     Ok(databases.map(|name| (name.into(), PathKind::Database)).chain(others).collect())

@@ -27,7 +27,7 @@ fn paths(root: &Path) -> impl Iterator<Item = PathBuf> {
 
 fn with_readings(pattern: &str, directory: &Path) -> Exclusions {
     let readings = readings::of(pattern, directory).into_iter().map(|reading| (reading, BTreeSet::new()));
-    Exclusions { plain: vec![pattern.to_owned()], readings: readings.collect() }
+    Exclusions { readings: readings.collect(), ..Exclusions::plain(&[pattern.to_owned()]) }
 }
 
 /// `false` if the directory is too large to tell.
@@ -59,7 +59,7 @@ pub(crate) fn missed_by_bytes(pattern: &str, patterns: &[String], directory: &Pa
 
 /// Whether the reading leaves out a path, if it spares those that are `kept`.
 pub(crate) fn has_match(reading: &str, kept: &BTreeSet<String>, directory: &Path) -> bool {
-    let exclusions = Exclusions { plain: Vec::new(), readings: [(reading.to_owned(), kept.clone())].into() };
+    let exclusions = Exclusions { readings: [(reading.to_owned(), kept.clone())].into(), ..Exclusions::default() };
     paths(directory).any(|path| exclusions.matches(directory, &path))
 }
 

@@ -17,11 +17,25 @@ pub(crate) struct Exclusions {
     /// Their [further readings](readings), each with the stored paths that it must not match.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub readings: BTreeMap<String, BTreeSet<String>>,
+    /// The further readings of each pattern that begins with `!`. Only the start knows the directory's path as it was
+    /// typed, so they are not derived again.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub negations: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Exclusions {
     pub fn plain(patterns: &[String]) -> Self {
-        Self { plain: patterns.to_vec(), readings: BTreeMap::new() }
+        Self { plain: patterns.to_vec(), ..Self::default() }
+    }
+
+    /// `directory` is the path on the command line.
+    pub fn read_negations(&mut self, directory: &Path) {
+        let read = |negation: &str| (negation.to_owned(), readings::of(negation, directory));
+        self.negations = self.negated().map(read).filter(|(_, further)| !further.is_empty()).collect();
+    }
+
+    fn negated(&self) -> impl Iterator<Item = &str> {
+        self.plain.iter().filter_map(|pattern| pattern.strip_prefix('!'))
     }
 
     pub fn matches(&self, root: &Path, relative: &Path) -> bool {
@@ -31,32 +45,32 @@ impl Exclusions {
             self.readings
                 .iter()
                 .any(|(reading, kept)| readings::matches(reading, path, is_folder) && !is_kept(kept, path))
-                && !is_negated(&self.plain, root, path, is_folder(path))
+                && !self.is_negated(path, is_folder(path))
         };
         is_excluded(&self.plain, relative) || with_folders(relative).any(is_read)
+    }
+
+    /// Whether a pattern that begins with `!` names this path, as in `.gitignore`. No reading may leave out what the
+    /// user means to keep.
+    pub fn is_negated(&self, path: &Path, is_folder: bool) -> bool {
+        let text = path.to_string_lossy();
+        self.negated().any(|negation| {
+            let names = |path: &Path| {
+                let mut further = self.negations.get(negation).into_iter().flatten();
+                (matches(negation, path) && (is_folder || !negation.ends_with('/')))
+                    || further.any(|reading| readings::matches(reading, path, |_| is_folder))
+            };
+            if negation.ends_with(ANY_FOLDERS) {
+                with_folders(path).any(names)
+            } else {
+                with_database(&text).map(Path::new).any(names)
+            }
+        })
     }
 }
 
 fn is_kept(kept: &BTreeSet<String>, path: &Path) -> bool {
     with_database(&path.to_string_lossy()).any(|name| kept.contains(name))
-}
-
-/// Whether a pattern that begins with `!` names this path, as in `.gitignore`. No reading may leave out what the user
-/// means to keep.
-pub(crate) fn is_negated(patterns: &[String], root: &Path, path: &Path, is_folder: bool) -> bool {
-    let text = path.to_string_lossy();
-    patterns.iter().filter_map(|pattern| pattern.strip_prefix('!')).any(|negation| {
-        let further = readings::of(negation, root);
-        let names = |path: &Path| {
-            (matches(negation, path) && (is_folder || !negation.ends_with('/')))
-                || further.iter().any(|reading| readings::matches(reading, path, |_| is_folder))
-        };
-        if negation.ends_with(ANY_FOLDERS) {
-            with_folders(path).any(names)
-        } else {
-            with_database(&text).map(Path::new).any(names)
-        }
-    })
 }
 
 /// The name, and that of the database which it would lie beside. A database is protected only together with those files.
@@ -97,8 +111,11 @@ mod tests {
 
     #[test]
     fn a_negation_keeps_only_what_it_names() {
-        let keeps =
-            |negation: &str, path: &str| is_negated(&[negation.into()], "/srv/data".as_ref(), path.as_ref(), false);
+        let keeps = |negation: &str, path: &str| {
+            let mut exclusions = Exclusions::plain(&[negation.into()]);
+            exclusions.read_negations("/srv/data".as_ref());
+            exclusions.is_negated(path.as_ref(), false)
+        };
         for negation in ["!a.db", "!x/a.db", "!/x/*", "!x/**", "!**/a.db", "!data/x/a.db", "!/srv/data/x/a.db"] {
             assert!(keeps(negation, "x/a.db") && keeps(negation, "x/a.db-wal"), "{negation}");
         }

@@ -295,6 +295,30 @@ fn a_database_whose_stream_was_deleted_is_left_out() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_database_whose_stream_is_lost_still_counts_as_stored() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL data/", "data/app.db", CREATE).ok();
+    place.sql("URL data/", "data/tokens.db", CREATE).ok();
+    fs::remove_dir_all(place.path("replica/app/tokens.db")).unwrap();
+    let start = place.run("protect --adopt --exclude data/tokens.db URL data/ -- true");
+    start.fails(0, &["stored already"]);
+    assert_eq!(listed(&place, "URL"), "app.db tokens.db");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_negation_may_name_the_directory_by_its_link() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "volume/photo", "tea");
+    fs::create_dir(place.path("srv")).unwrap();
+    std::os::unix::fs::symlink("../volume", place.path("srv/data")).unwrap();
+    place.sql("--files URL srv/data/", "volume/app.db", CREATE).ok();
+    place.sql("URL srv/data/ --exclude '**/*.db' --exclude '!data/app.db'", "volume/app.db", &insert(2)).ok();
+    assert_eq!(place.restored("URL/app.db"), "1,2");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_negation_of_other_paths_cancels_no_exclusion() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/.env", "secret");

@@ -1,4 +1,4 @@
-//! How nodes that were given the same list of peers become one cluster (`docs/adr/0041-declared-clusters.md`).
+//! How nodes that were given the same list of peers become one cluster (`docs/internals/cluster.md`).
 //!
 //! A node that is not a member queries the listed peers in rounds, and [`Declaration::next_step`] decides after each.
 //! The control leader decides on a newcomer with [`Sponsor::admit`].

@@ -1,5 +1,5 @@
 //! Chunks: immutable parts, named by their content, that a stream's successive snapshots and its forks share
-//! (docs/adr/0024-chunked-snapshots-and-branches.md).
+//! (docs/internals/snapshots.md).
 //!
 //! A *manifest* is a snapshot that refers to chunks. A fork's *hold* keeps the chunks of the snapshot it inherited.
 //!

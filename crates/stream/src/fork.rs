@@ -1,5 +1,5 @@
 //! The protocol that creates and removes a fork, whose source may be in another Raft group
-//! (docs/adr/0013-forks-across-groups.md).
+//! (docs/internals/streams.md).
 //!
 //! A *fork* is a stream that shares its source's bytes up to an offset. It begins as pending, gets a *hold* (the
 //! source's promise to keep those bytes), and is then committed. Removing the fork releases the hold.

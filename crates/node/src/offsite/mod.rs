@@ -1,4 +1,4 @@
-//! Continuous backup to a bucket (`docs/adr/0036-offsite-backup.md`, `docs/formats/offsite.md`).
+//! Continuous backup to a bucket (`docs/internals/backups.md`, `docs/formats/offsite.md`).
 //!
 //! A *round* checkpoints the partitions that have changed, uploads their new bytes in *packs*, and then
 //! writes a *manifest* that maps every file to *ranges* of packs. Each manifest is a restore [`Point`].

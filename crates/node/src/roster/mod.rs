@@ -1,5 +1,5 @@
 //! Decides where a member looks for the others, and which process counts as each of them
-//! (`docs/adr/0055-one-machine-for-each-member.md`). It does no I/O.
+//! (`docs/internals/cluster.md`). It does no I/O.
 //!
 //! A copy of a member's disk has the member's ID and secret. So a process counts only once this node has reached it at
 //! an address that it may dial. A process that connects without that is a *claimant*: a member that has just started,

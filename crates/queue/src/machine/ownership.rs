@@ -1,5 +1,5 @@
 //! Applies the requests that keep a spool and the control group's directory in agreement about which queue has a name
-//! (`docs/adr/0030-queue-ownership.md`).
+//! (`docs/internals/queues.md`).
 //!
 //! The directory lists a queue by its spool and its number there. A number is first *reserved*, then listed, and only
 //! then becomes a queue. Numbers are not reused, so a request with an outdated one creates and deletes nothing.

@@ -1,4 +1,4 @@
-//! Moves queues to another spool while they are in use (`docs/adr/0021-live-queue-moves.md`). A spool is a set of
+//! Moves queues to another spool while they are in use (`docs/internals/queues.md`). A spool is a set of
 //! queues that share a replicated log.
 //!
 //! The source's primary copies chunks to the target, and copies again those that change meanwhile. It then freezes the

@@ -1,4 +1,4 @@
-//! Makes an earlier state of a database the current one, as a new commit (`docs/adr/0028-rollback-is-a-commit.md`).
+//! Makes an earlier state of a database the current one, as a new commit (`docs/internals/snapshots.md`).
 //!
 //! It acts as one more machine: it restores the database, takes its stream over, adopts the earlier file and sends it.
 

@@ -1,4 +1,4 @@
-//! The state machine of all subscriptions (docs/adr/0014-subscriptions-on-a-stream.md).
+//! The state machine of all subscriptions (docs/internals/streams.md).
 //!
 //! A subscription follows a set of streams, and notifies a webhook or another stream when they have new data.
 //!

@@ -1,6 +1,6 @@
 //! Tests that the operator can lock (suspend) an account on a full disk, with a full WAL, and under heavy writes. The
 //! *reserve* is WAL space that ordinary writes may not use. See
-//! `docs/adr/0010-reserve-wal-space-for-account-locks.md`.
+//! `docs/internals/server.md`.
 
 use crate::support::{ManualClock, Server, batch, join, open_node, options, put};
 use highwater_disk::SimDisk;

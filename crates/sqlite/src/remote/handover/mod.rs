@@ -1,4 +1,4 @@
-//! Moving a database between machines (`docs/adr/0018-standby-databases.md`).
+//! Moving a database between machines (`docs/internals/handover.md`).
 //!
 //! A database that was restored or caught up is a standby. It applies the stream's new commits and does not write to
 //! the stream. Its first write claims the stream: it takes ownership under a new epoch, which fences the previous

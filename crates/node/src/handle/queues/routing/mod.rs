@@ -1,5 +1,5 @@
 //! Decides which spool gets a queue request, on a node whose copy of the directory may be outdated
-//! (`docs/adr/0030-queue-ownership.md`). The *directory* is the control group's list of queues and their spools.
+//! (`docs/internals/queues.md`). The *directory* is the control group's list of queues and their spools.
 //!
 //! A spool has a queue only while it owns it, so a request may follow any route. Only a miss needs a current directory.
 //! All I/O goes through an [`Environment`], which the production node and the simulator both implement.

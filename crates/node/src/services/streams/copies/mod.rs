@@ -1,4 +1,4 @@
-//! Lets the copies of a database coordinate a change of writer (`docs/adr/0047-planned-handover.md`).
+//! Lets the copies of a database coordinate a change of writer (`docs/internals/handover.md`).
 //!
 //! The state is in the leader's memory only. A new leader starts empty, and the copies report again. A capture that has
 //! vanished cannot, so `handle::capture_reports` repeats its report.

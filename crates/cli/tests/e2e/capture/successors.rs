@@ -6,7 +6,7 @@ use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
 use crate::content::{stock, stock_write};
-use crate::fixture::{copy_folder, wait_for};
+use crate::fixture::{ProcessOutput, copy_folder, program, wait_for};
 use serde_json::Value;
 use std::fs;
 use std::io::Write as _;
@@ -126,4 +126,23 @@ fn busy_database_under_a_freed_name_outlasts_a_kill() {
     drop(gated);
     assert_eq!(place.sql("URL data/", FIRST, ROWS).ok(), "7\n");
     assert_eq!(place.restored("URL/a/log.db"), "7");
+}
+
+/// The failed start had erased the record, so the next one set the new file aside.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn successor_outlasts_a_start_that_cannot_log_it() {
+    let (mut place, gated) = in_an_outage("");
+    stock_write(&place.path("import.db"), "CREATE TABLE t AS SELECT 7 AS n, randomblob(4000000) AS large");
+    fs::rename(place.path("import.db"), place.path(SECOND)).unwrap();
+    await_record(&place, SECOND);
+    drop(gated);
+    place.set_down(false);
+    let start = place.command("protect URL data/ -- true");
+    let mut limited = program("sh");
+    limited.args(["-c", "trap '' XFSZ; exec prlimit --fsize=3000000 \"$@\"", "sh"]);
+    limited.arg(start.get_program()).args(start.get_args()).current_dir(place.path(""));
+    ProcessOutput::of(&mut limited, b"").fails(1, &["too large"]);
+    assert_eq!(place.sql("URL data/", SECOND, ROWS).ok(), "7\n");
+    assert_eq!(place.restored("URL/b/log.db"), "7");
 }

@@ -180,10 +180,15 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
             (image, difference)
         }
     };
-    State::load(context)?.handling.report_switch(context);
+    let earlier = State::load(context)?;
+    earlier.handling.report_switch(context);
     // First, or a crash would make this commit look like another machine's.
     let mut state = State::following(context, Some(image.identity()));
     state.unchecked = image.is_unchecked;
+    // Until the file is logged, only this tells the next start that the program has put it there.
+    if earlier.source == state.source {
+        state.replaces = earlier.replaces;
+    }
     state.save(context)?;
     let before = mirror.engine.last_lsn();
     mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
@@ -197,5 +202,8 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
     }
     mirror.engine.sync_log()?;
     mirror.sync_history()?;
+    if !state.replaces.is_empty() {
+        State::update(context, |state| state.replaces.clear())?;
+    }
     Ok(image)
 }

@@ -384,3 +384,45 @@ fn last_of_several_replacements_during_an_outage_outlasts_a_kill() {
     place.run("protect URL data/ -- true").ok();
     assert_eq!(place.restored("URL/app.db"), "4");
 }
+
+/// The rename was not recorded, so every later start restored the old name.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_with_an_unsent_commit_outlasts_a_long_outage() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, STAGED, 7);
+    let mut gated = place.gated("URL data/ --timeout-s 2");
+    confirm(&gated);
+    place.set_down(true);
+    stock_write(&place.path(STAGED), &insert(8));
+    let status = || place.run(&format!("db status {STAGED} --json")).json();
+    wait_for("the commit to be logged", || (status()["commits"]["pending"] == 1).then_some(()));
+    rename(&place, STAGED, LIVE);
+    gated.capture.wait_for("/app.db to ");
+    place.set_down(false);
+    confirm(&gated);
+    wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+    drop(gated);
+    for folder in ["data", "elsewhere"] {
+        place.run(&format!("protect URL {folder}/ -- true")).ok();
+        assert_eq!(databases(&place, folder), ["app.db 7,8"], "{folder}");
+    }
+}
+
+/// The program was stopped when the outage ended, and the next start brought the deleted rows back.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deleted_name_can_be_used_again_after_a_start_in_an_outage() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, LIVE, 1);
+    create(&place, STAGED, 7);
+    place.run(&format!("protect URL data/ -- rm {STAGED}")).ok();
+    place.set_down(true);
+    let gated = place.gated("URL data/");
+    create(&place, STAGED, 9);
+    place.set_down(false);
+    confirm(&gated);
+    drop(gated);
+    place.run("protect URL elsewhere/ -- true").ok();
+    assert_eq!(databases(&place, "elsewhere"), ["app.db 1", "staged.db 9"]);
+}

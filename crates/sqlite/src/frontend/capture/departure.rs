@@ -78,7 +78,9 @@ pub fn delete_outdated(file: &Path, end: StreamEnd, options: Options) -> Result<
     let _lock = context.lock()?;
     let meta = mirror::recover(&context)?;
     // A mirror that has never claimed may be that of a file which has taken the name since.
-    let is_in_stream = meta.epoch > 0 && StreamEnd::of(&meta, meta.checkpoint).is_some_and(|own| end.covers(&own));
+    let is_in_stream = meta.epoch > 0
+        && meta.acknowledged_lsn == meta.checkpoint.lsn
+        && end.covers(&StreamEnd::of(&meta, meta.checkpoint.checksum));
     // An operator who has put a copy there wants the name back.
     let is_original = State::load(&context)?.source == context.file_in_place();
     if !is_in_stream || !is_original || context.options.adopt {
@@ -122,12 +124,14 @@ pub fn record_reused_name(file: &Path, end: StreamEnd, options: Options) -> Resu
 }
 
 impl Capture {
-    /// For a capture whose file has left its name. `None` if its stream lacks commits.
+    /// For a capture whose file has left its name. A renamed file takes its unsent commits to its new name.
     #[must_use]
     pub fn departure(&self) -> Option<Departure> {
         let (source, mirror) = self.shared.source().zip(self.shared.mirror.get())?;
-        let last = mirror.engine.last_commit();
-        let end = StreamEnd::of(&mirror.engine.meta(), last)?;
+        let (meta, last) = (mirror.engine.meta().clone(), mirror.engine.last_commit());
+        let sent = meta.acknowledged_lsn;
+        let checksum = if sent == last.lsn { last.checksum } else { mirror.engine.checksum_after(sent)? };
+        let end = StreamEnd::of(&meta, checksum);
         let fate = match source.database.path_at_deletion() {
             _ if !source.database.is_deleted() => Fate::Moved(source.database.id()),
             Some(last) if last != self.context.source.database => Fate::Superseded(last),

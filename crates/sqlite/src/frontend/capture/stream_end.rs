@@ -1,7 +1,7 @@
 //! Tells whether a stream has changed since its database was renamed or deleted (`docs/formats/capture.md`).
 
 use super::options::{CaptureError, Options};
-use crate::formats::meta::{Checkpoint, Meta};
+use crate::formats::meta::Meta;
 use crate::remote::replicator::connect::RemoteStream;
 use serde::{Deserialize, Serialize};
 use std::time::Instant;
@@ -18,11 +18,9 @@ pub struct StreamEnd {
 }
 
 impl StreamEnd {
-    /// The end of a mirror's stream. `None` unless the stream has the mirror's `last` commit.
-    pub(super) fn of(meta: &Meta, last: Checkpoint) -> Option<Self> {
-        let incarnation = meta.binding.incarnation.get();
-        let end = Self { incarnation, offset: meta.stream_end.0, checksum: last.checksum, recorded_ms: 0 };
-        (meta.acknowledged_lsn == last.lsn).then_some(end)
+    /// The end of a mirror's stream, whose last commit has this checksum.
+    pub(super) fn of(meta: &Meta, checksum: u64) -> Self {
+        Self { incarnation: meta.binding.incarnation.get(), offset: meta.stream_end.0, checksum, recorded_ms: 0 }
     }
 
     /// Whether it is the same end as `other`, or a later one of the same stream.

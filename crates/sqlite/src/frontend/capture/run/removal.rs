@@ -11,9 +11,12 @@ use crate::frontend::capture::source::Ending;
 use crate::sys::guard::lock;
 use std::path::Path;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
+/// The outage may just have ended.
+const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
 impl Capture {
     /// Whether the file has been a database during this run.
@@ -116,7 +119,7 @@ impl Capture {
     }
 
     /// Ends the capture of a closed file that [has left](Self::has_left). The stream stays. Capture's directory is
-    /// removed, unless it holds something that the stream lacks.
+    /// removed, unless it holds something that both the stream and a renamed file lack.
     /// # Errors
     /// None at present.
     pub fn finish_deleted(&self) -> Result<()> {
@@ -138,7 +141,7 @@ impl Capture {
         // No cut can run before this returns, and the old rows must reach their stream's history.
         self.release(u64::MAX);
         // It reports that the file is gone.
-        drop(self.finish());
+        drop(self.finish_within(self.timeout_left()));
         // The worker's last write of the state may have overtaken the first record.
         self.record_successor();
         let mirror = self.shared.mirror.get();
@@ -154,7 +157,20 @@ impl Capture {
         // The folder may have moved with the file, whose next capture needs it.
         *lock(&self.folder_lock) = None;
         let is_sent = mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0);
-        (is_sent || is_rebuilt).then(|| UnusedFolder(self.context.clone()))
+        // Sending a renamed file's last commits under its old name would bring that name back.
+        let is_renamed =
+            self.current_path().zip(self.context.root()).is_some_and(|(path, root)| path.starts_with(root))
+                && self.has_moved();
+        (is_sent || is_rebuilt || is_renamed).then(|| UnusedFolder(self.context.clone()))
+    }
+
+    /// Databases end one at a time. The time that their commits have waited counts, so an outage is paid for once.
+    fn timeout_left(&self) -> Duration {
+        let timeout = self.context.options.timeout;
+        match self.shared.mirror.get().filter(|mirror| !mirror.replication.trouble().is_empty()) {
+            Some(mirror) => timeout.saturating_sub(mirror.oldest_pending()).max(LAST_ATTEMPT.min(timeout)),
+            None => timeout,
+        }
     }
 
     /// Records at once that a new file has taken the name of this closed one. In an outage, [`Self::finish_deleted`]

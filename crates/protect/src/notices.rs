@@ -49,7 +49,14 @@ pub(crate) fn announce_capture(
             Vec::from_iter((!readings.is_empty()).then(|| format!("--exclude covers {}", names(&readings))));
         let is_unused = |pattern: &&String| !pattern.starts_with('!') && matches_nothing(pattern, &config.path);
         let unused = Vec::from_iter(excluded.plain.iter().filter(is_unused).cloned());
-        remarks.extend((!unused.is_empty()).then(|| format!("nothing matches --exclude {} yet", names(&unused))));
+        if !unused.is_empty() {
+            let remark = format!("nothing matches --exclude {} yet", names(&unused));
+            // This is the only sign of a mistyped pattern, which may upload a secret.
+            if crate::log::is_quiet() {
+                log!("warning: {remark}");
+            }
+            remarks.push(remark);
+        }
         let except = if remarks.is_empty() { String::new() } else { format!(" ({})", remarks.join("; ")) };
         subjects.push(format!("the databases{files} in {}{except}", root.display()));
     }

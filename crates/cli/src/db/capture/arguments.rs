@@ -68,7 +68,7 @@ pub struct Arguments {
     /// Start without a database even if the URL holds a Litestream replica or an unfinished transfer
     #[arg(long, conflicts_with = "must_exist")]
     start_empty: bool,
-    /// Print only problems, and a start without a database
+    /// Print only problems, an empty start, and patterns that match nothing
     #[arg(long)]
     pub quiet: bool,
 }

@@ -91,8 +91,10 @@ impl<'a> Plan<'a> {
         }
         if plan.steps.is_empty() && plan.files.is_none() {
             let text = format!(
-                "not_found: no database of {} had a commit by that time; see `highwater db history URL`",
-                subject.url
+                "not_found: no database of {} had a commit by that time; see `highwater db history {}{}`",
+                subject.url,
+                quoted(&subject.url),
+                key_flag(&subject.url)
             );
             return Err(exit::with(exit::Status::NotFound, text));
         }

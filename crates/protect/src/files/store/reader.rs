@@ -11,7 +11,7 @@ use highwater_base::{Digest, Incarnation, Lock as _, Offset};
 use highwater_client::code::{Code, Coded as _};
 use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{From as ReadFrom, Read};
-use highwater_sqlite::capture::{CatalogStream, Condition, Options};
+use highwater_sqlite::capture::{CatalogStream, Condition, Options, key_flag, quoted};
 use std::collections::HashSet;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
@@ -243,8 +243,10 @@ impl Store {
                     return Ok(Some(past));
                 }
                 let text = format!(
-                    "{} no longer has the files of that time; `highwater db history URL` shows what it has",
-                    self.url()
+                    "{} no longer has the files of that time; `highwater db history {}{}` shows what it has",
+                    self.url(),
+                    quoted(self.url()),
+                    key_flag(self.url())
                 );
                 return Err(Error::Capture(Condition::coded(Code::Retained, text)));
             }

@@ -31,6 +31,7 @@ fn an_ordinary_start_prints_two_lines_and_its_stop_one() {
         assert_eq!(Vec::from_iter(place.run("protect URL data/ -- true").fails(0, &[]).lines()), expected);
     }
     assert_eq!(place.sql("--quiet URL data/", "data/new.db", CREATE).fails(0, &[]), "");
+    place.run("protect --quiet URL data/ --exclude .ENV -- true").fails(0, &["nothing matches --exclude .ENV"]);
     for target in ["URL-2 other/", "URL-3 other.db"] {
         place.run(&format!("protect --quiet {target} -- true")).fails(0, &["starts empty"]);
     }

@@ -409,6 +409,10 @@ impl Host for Launcher {
         {
             if !file.exists() {
                 self.registry.renames.note_vacancy(relative, departure.end);
+                let new = self.directory.as_ref().zip(database.capture.current_path());
+                if new.is_some_and(|(directory, path)| directory.covers(&path)) {
+                    database.capture.set_unsent_commits_aside();
+                }
             }
             self.registry.renames.note_departure(relative, departure);
         }

@@ -84,9 +84,8 @@ impl ClaimGuard for Guard {
 
     fn find_renamed(&self, name: &str) -> std::result::Result<Option<StreamEnd>, CaptureError> {
         let Ownership { url, options, .. } = &*self.ownership;
-        let mut record = WriterStream::new(url, options, PROGRESS_TIMEOUT)?.read()?;
-        // A start in an outage has not restored a deleted database either, so the program may use its name again.
-        Ok(record.renamed.remove(name).or(record.deleted.remove(name)))
+        // A deleted database does not count. Its deletion may have been an accident, which this start was meant to undo.
+        Ok(WriterStream::new(url, options, PROGRESS_TIMEOUT)?.read()?.renamed.remove(name))
     }
 }
 

@@ -385,44 +385,57 @@ fn last_of_several_replacements_during_an_outage_outlasts_a_kill() {
     assert_eq!(place.restored("URL/app.db"), "4");
 }
 
-/// The rename was not recorded, so every later start restored the old name.
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn rename_with_an_unsent_commit_outlasts_a_long_outage() {
+/// Renames a database with an unsent commit, in an outage that outlasts its capture.
+fn rename_in_a_long_outage(new_name: &str, last_words: &str) -> (Place, super::gate::Gated) {
     let mut place = Place::new(Kind::Server);
     create(&place, STAGED, 7);
-    let mut gated = place.gated("URL data/ --timeout-s 2");
+    let mut gated = place.gated("URL data/ --timeout-s 2 --exclude '*.bak'");
     confirm(&gated);
     place.set_down(true);
     stock_write(&place.path(STAGED), &insert(8));
     let status = || place.run(&format!("db status {STAGED} --json")).json();
     wait_for("the commit to be logged", || (status()["commits"]["pending"] == 1).then_some(()));
-    rename(&place, STAGED, LIVE);
-    gated.capture.wait_for("/app.db to ");
+    rename(&place, STAGED, new_name);
+    gated.capture.wait_for(last_words);
     place.set_down(false);
     confirm(&gated);
+    (place, gated)
+}
+
+/// The rename was not recorded, so every later start restored the old name.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_with_an_unsent_commit_outlasts_a_long_outage() {
+    let (place, gated) = rename_in_a_long_outage(LIVE, "/app.db to ");
     wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
     drop(gated);
     for folder in ["data", "elsewhere"] {
         place.run(&format!("protect URL {folder}/ -- true")).ok();
         assert_eq!(databases(&place, folder), ["app.db 7,8"], "{folder}");
     }
+    assert!(place.path("data/staged.db-capture/mirror-highwater/lost").exists());
 }
 
-/// The program was stopped when the outage ended, and the next start brought the deleted rows back.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn deleted_name_can_be_used_again_after_a_start_in_an_outage() {
+fn unsent_commit_of_a_database_that_moves_to_an_excluded_name_is_restored() {
+    let (place, gated) = rename_in_a_long_outage("data/old.bak", "was deleted or renamed");
+    drop(gated);
+    assert_eq!(place.sql("URL data/ --exclude '*.bak'", STAGED, ROWS).ok(), "7,8\n");
+}
+
+/// The deletion may have been an accident, which the restart was meant to undo.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_after_a_start_in_an_outage_does_not_replace_a_deleted_one() {
     let mut place = Place::new(Kind::Server);
     create(&place, LIVE, 1);
     create(&place, STAGED, 7);
     place.run(&format!("protect URL data/ -- rm {STAGED}")).ok();
     place.set_down(true);
-    let gated = place.gated("URL data/");
+    let mut gated = place.gated("URL data/");
     create(&place, STAGED, 9);
     place.set_down(false);
-    confirm(&gated);
-    drop(gated);
-    place.run("protect URL elsewhere/ -- true").ok();
-    assert_eq!(databases(&place, "elsewhere"), ["app.db 1", "staged.db 9"]);
+    gated.capture.wait_for("not_empty");
+    assert_eq!(place.restored("URL/staged.db"), "7");
 }

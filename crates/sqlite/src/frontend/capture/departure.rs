@@ -124,7 +124,7 @@ pub fn record_reused_name(file: &Path, end: StreamEnd, options: Options) -> Resu
 }
 
 impl Capture {
-    /// For a capture whose file has left its name. A renamed file takes its unsent commits to its new name.
+    /// For a capture whose file has left its name. Its stream may lack the last commits.
     #[must_use]
     pub fn departure(&self) -> Option<Departure> {
         let (source, mirror) = self.shared.source().zip(self.shared.mirror.get())?;
@@ -138,6 +138,17 @@ impl Capture {
             _ => Fate::Deleted,
         };
         Some(Departure { fate, end })
+    }
+
+    /// Call it after the end of a capture whose file is captured under a new name. Sending its last commits under the old
+    /// one would bring that name back. They move to `lost/`, because the file may have left its `-wal` behind.
+    pub fn set_unsent_commits_aside(&self) {
+        // After a failure, the next start restores the old name with them.
+        if self.shared.mirror.get().is_some_and(|mirror| mirror.engine.pending_bytes() > 0)
+            && let Ok(retired) = rebuild::retire(&self.context, false)
+        {
+            retired.delete_if_sent(&self.context);
+        }
     }
 
     /// Where its file is now, whatever its name has become. `None` if it was deleted, or if the system does not tell.

@@ -78,7 +78,7 @@ pub trait ClaimGuard: std::fmt::Debug + Send + Sync {
     /// Whether no later check will succeed.
     fn has_refused(&self) -> bool;
 
-    /// Reads where the stream of this path in the directory ended, if its database was renamed or deleted.
+    /// Reads where the stream of this path in the directory ended, if its database was renamed.
     /// # Errors
     /// The record could not be read.
     fn find_renamed(&self, _name: &str) -> Result<Option<StreamEnd>, CaptureError> {

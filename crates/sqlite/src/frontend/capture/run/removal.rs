@@ -119,7 +119,7 @@ impl Capture {
     }
 
     /// Ends the capture of a closed file that [has left](Self::has_left). The stream stays. Capture's directory is
-    /// removed, unless it holds something that both the stream and a renamed file lack.
+    /// removed, unless it holds something that the stream lacks.
     /// # Errors
     /// None at present.
     pub fn finish_deleted(&self) -> Result<()> {
@@ -157,11 +157,7 @@ impl Capture {
         // The folder may have moved with the file, whose next capture needs it.
         *lock(&self.folder_lock) = None;
         let is_sent = mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0);
-        // Sending a renamed file's last commits under its old name would bring that name back.
-        let is_renamed =
-            self.current_path().zip(self.context.root()).is_some_and(|(path, root)| path.starts_with(root))
-                && self.has_moved();
-        (is_sent || is_rebuilt || is_renamed).then(|| UnusedFolder(self.context.clone()))
+        (is_sent || is_rebuilt).then(|| UnusedFolder(self.context.clone()))
     }
 
     /// Databases end one at a time. The time that their commits have waited counts, so an outage is paid for once.

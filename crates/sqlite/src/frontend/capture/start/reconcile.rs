@@ -186,8 +186,9 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
     let mut state = State::following(context, Some(image.identity()));
     state.unchecked = image.is_unchecked;
     // Until the file is logged, only this tells the next start that the program has put it there.
-    if earlier.source == state.source {
+    if earlier.source == state.source && !earlier.replaces.is_empty() {
         state.replaces = earlier.replaces;
+        state.replaces.push(difference.checksum);
     }
     state.save(context)?;
     let before = mirror.engine.last_lsn();

@@ -89,7 +89,7 @@ impl Worker {
         Ok(Some(mirror))
     }
 
-    /// A start during an outage has not read which databases have left. Returns whether this adds a predecessor.
+    /// A start during an outage has not read which databases were renamed. Returns whether this adds a predecessor.
     fn find_renamed_predecessor(&self) -> Result<bool> {
         let (context, file) = (&self.context, &self.context.source.database);
         let name = context.root().and_then(|root| file.strip_prefix(root).ok()?.to_str());

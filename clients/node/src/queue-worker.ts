@@ -111,7 +111,7 @@ export class QueueWorker {
   readonly #receiveIdPrefix = `highwater-worker/${randomUUID()}/`;
   readonly #concurrency: number;
   readonly #inbox?: Inbox;
-  #unsettled: Settlement[] = [];
+  #unsettled: { outcome: Settlement; leasedUntil: number }[] = [];
   /** A job keeps its slot until it is settled, so that a crash of the next one cannot repeat it. */
   #slotsUsed = 0;
   /** After a job that ran alone, the other jobs of the same crash probably come next. */
@@ -139,7 +139,7 @@ export class QueueWorker {
       throw new RangeError("concurrency must be a whole number of at least 1");
     }
     if (!((options.timeoutSeconds ?? 1) > 0)) throw new RangeError("timeoutSeconds must be above 0; omit it for no timeout");
-    setMaxListeners(0, this.#ended.signal);
+    setMaxListeners(0, this.#ended.signal, this.#stop.signal);
   }
 
   async run(): Promise<void> {
@@ -221,15 +221,16 @@ export class QueueWorker {
   /** Only the first call counts. Jobs that finish in one turn of the event loop share a request. */
   private finish(job: Running, outcome: Settlement): void {
     if (!this.#running.delete(job)) return;
-    this.#unsettled.push(outcome);
+    this.#unsettled.push({ outcome, leasedUntil: job.leasedUntil });
     if (this.#unsettled.length === 1) setImmediate(() => void this.flush());
   }
 
   private async flush(): Promise<void> {
-    const batch = this.#unsettled;
+    const batch = this.#unsettled.map(({ outcome }) => outcome);
+    const leasedUntil = Math.max(...this.#unsettled.map((job) => job.leasedUntil));
     this.#unsettled = [];
     try {
-      const results = await this.settleBatch(batch);
+      const results = await this.settleWithinLeases(batch, leasedUntil);
       for (const { message, op } of batch.filter((_, index) => !results[index])) {
         const detail = `cannot ${op} message ${(message as LeasedMessage).id}: its lease has ended`;
         this.report(new QueueError("stale_token", detail, 410, false));
@@ -239,6 +240,19 @@ export class QueueWorker {
     }
     this.#slotsUsed -= batch.length;
     this.#onSlotFreed();
+  }
+
+  /** A finished job outlasts an outage for as long as a running one does, unless the worker is stopping. */
+  private async settleWithinLeases(batch: Settlement[], leasedUntil: number): Promise<boolean[]> {
+    for (;;) {
+      try {
+        return await this.settleBatch(batch);
+      } catch (error) {
+        const mayRetry = error instanceof QueueError && error.transient && performance.now() < leasedUntil;
+        if (!mayRetry || !(await pause(error.retryAfterMs, this.#stop.signal))) throw error;
+        this.report(error);
+      }
+    }
   }
 
   private async settleBatch(batch: Settlement[]): Promise<boolean[]> {

@@ -82,3 +82,12 @@ test("a job outlives its lease while a new primary holds its retake", async (con
   await new Queue("q", { url: `:${server.address().port}` }).work(handle, { signal: stop.signal, onError: ({ message }) => errors.push(message) });
   assert.deepEqual(errors, []);
 });
+
+test("an ack is repeated for as long as its lease lasts", async (context) => {
+  const node = await startNode(context);
+  const queue = new Queue(randomUUID(), { token, url: node.url, retryForMs: 0 });
+  await queue.create();
+  await queue.send("job");
+  await queue.work(() => void (node.rejections = 2), { untilEmpty: true, concurrency: 1, onError() {} });
+  assert.deepEqual([node.rejections, (await queue.stats()).acked], [0, 1]);
+});

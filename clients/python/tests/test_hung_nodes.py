@@ -81,3 +81,19 @@ class HungNodes(Case):
 
         queue.work(handle, stop=stop)
         self.assertEqual((retaken.is_set(), queue.stats()["acked"]), (True, 1))
+
+    def test_ack_is_repeated_for_as_long_as_its_lease_lasts(self) -> None:
+        node, rejected = self.proxy(), []
+        queue = self.enterContext(Queue(self.name, node.url, token=TOKEN, retry_for=0))
+        queue.create()
+        queue.send("job")
+
+        def reject_two_acks(request: bytes) -> bytes | None:
+            if b"/settle " not in request or len(rejected) == 2:
+                return None
+            rejected.append(request)
+            return UNAVAILABLE + NO_PRIMARY
+
+        node.intercept = reject_two_acks
+        queue.work(lambda message: None, until_empty=True)
+        self.assertEqual((len(rejected), queue.stats()["acked"]), (2, 1))

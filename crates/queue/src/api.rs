@@ -407,6 +407,14 @@ impl Delivery {
         crate::crashes::is_suspect(self.attempts, self.reason.as_deref())
     }
 
+    /// The messages of a receive that a worker should run alone. A response that has a time for that, and no message
+    /// that [shows a reason](Self::should_run_alone), means its first.
+    #[must_use]
+    pub fn to_run_alone(messages: &[Self], alone_seconds: Option<u64>) -> Vec<&Self> {
+        let suspects = Vec::from_iter(messages.iter().filter(|message| message.should_run_alone()));
+        if suspects.is_empty() && alone_seconds.is_some() { Vec::from_iter(messages.first()) } else { suspects }
+    }
+
     /// Takes the stored content. A merge may have raised the priority since that was written.
     pub fn set_content(&mut self, stored: Content) {
         self.content = Content { priority: stored.priority.max(self.content.priority), ..stored };

@@ -3,7 +3,8 @@
 //! A crash shows only as expired leases, of every job that the worker held. A job whose lease has expired twice is a
 //! *suspect*, and its worker runs it alone. The worker cannot do that without a time limit, because jobs may wait for each
 //! other. So a suspect that was not alone in a crash is *excused*: it loses no attempt, and gets a longer limit. The
-//! limit thereby outgrows any job, and only one that crashes by itself becomes a dead letter.
+//! limit thereby outgrows any job, and only one that crashes by itself becomes a dead letter. A job on its last
+//! attempt is excused in the same way, and then runs alone, because the crash would leave it no attempt as a suspect.
 //!
 //! This needs to know which leases share a process. A receive that does not name its worker, such as one through SQS,
 //! has every expiry counted. A process may also work other queues, even on other servers, so its worker marks a lease
@@ -48,10 +49,12 @@ pub(crate) struct Blame {
     /// Whether the lease is marked as shared, or another of that worker has expired since this one was last extended.
     pub has_shared_crash: bool,
     pub excuses: u8,
+    /// Whether its last delivery was excused. That counts after all if its worker turns out to be alive.
+    pub is_refunded: bool,
 }
 
 impl Blame {
-    pub const NONE: Self = Self { worker: None, has_shared_crash: false, excuses: 0 };
+    pub const NONE: Self = Self { worker: None, has_shared_crash: false, excuses: 0, is_refunded: false };
 
     /// Whether the expiry of a suspect's lease costs no attempt. `has_company` is whether its worker holds other leases.
     pub fn is_excused(&self, has_company: bool) -> bool {
@@ -67,6 +70,11 @@ impl Blame {
 /// Whether a job on this attempt may crash its worker. `reason` is that of its last logged failure.
 pub(crate) fn is_suspect(attempt: u64, reason: Option<&str>) -> bool {
     attempt > UNSUSPECTED_ATTEMPTS && reason == Some(LEASE_EXPIRED)
+}
+
+/// Whether a failure of this attempt makes a dead letter. A queue with a single attempt wants no repeat at all.
+pub(crate) fn is_last_retry(attempt: u64, max_attempts: u64) -> bool {
+    max_attempts > 1 && attempt >= max_attempts
 }
 
 pub(crate) fn is_shared(receive_id: &str) -> bool {

@@ -455,7 +455,7 @@ class Worker:
                 return
             why: object = "its lease has ended"
             try:
-                results = self._settle_jobs(batch, lambda: self._aborted)
+                results = self._settle_within_leases(batch)
             except Exception as error:
                 results, why = [False] * len(batch), error
             for (job, settlement), settled in zip(batch, results, strict=False):
@@ -464,6 +464,18 @@ class Worker:
             with self._lock:
                 self._slots_used -= len(batch)
                 self._slot_freed.notify()
+
+    def _settle_within_leases(self, batch: list[tuple[Job, Settlement]]) -> list[bool]:
+        """A finished job outlasts an outage for as long as a running one does, unless the worker is stopping."""
+        while True:
+            try:
+                return self._settle_jobs(batch, lambda: self._aborted)
+            except QueueError as error:
+                is_leased = any(job.leased_until > time.monotonic() for job, _ in batch)
+                if not error.transient or not is_leased or self.stopping():
+                    raise
+                _log.warning("cannot settle, retrying: %s", error)
+                time.sleep(min(error.retry_after, _POLL_SECONDS))
 
     def _extend_loop(self) -> None:
         while not self._closed.wait(_TICK_SECONDS):

@@ -30,6 +30,8 @@ const POLL_SECONDS: u64 = 2;
 /// Between the receives of `--until-empty` while a limit withholds messages.
 const WITHHELD_PAUSE: Duration = Duration::from_millis(100);
 
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
 const SETTINGS_AGE_MAX: Duration = Duration::from_secs(10);
 
 /// If the server does not say for how long a job runs alone, it does so for one lease, within these bounds.
@@ -176,7 +178,7 @@ impl Worker<'_> {
                 Ok(_) => break,
                 Err(error) if error.is_transient() => {
                     eprintln!("highwater: cannot receive: {error}; retrying");
-                    thread::sleep(Duration::from_secs(1));
+                    thread::sleep(RETRY_PAUSE);
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -223,7 +225,7 @@ impl Worker<'_> {
             let may_run = is_admitted && !STOP.load(Relaxed) && !job.has_lost_lease();
             let outcome = if may_run { self.execute(job) } else { Ok(RELEASE) };
             drop((running, running_alone));
-            let why = match self.settle(job, outcome.as_ref().unwrap_or(&RELEASE)) {
+            let why = match self.settle_within_lease(job, outcome.as_ref().unwrap_or(&RELEASE)) {
                 Ok(is_settled) => (!is_settled).then(|| "its lease has ended".to_owned()),
                 Err(error) => Some(error.to_string()),
             };
@@ -232,6 +234,19 @@ impl Worker<'_> {
             }
             outcome.map(drop)
         })
+    }
+
+    /// A finished job outlasts an outage for as long as a running one does, unless the worker is stopping.
+    fn settle_within_lease(&self, job: &Job, outcome: &Outcome) -> Result<bool, QueueError> {
+        loop {
+            match self.settle(job, outcome) {
+                Err(error) if error.is_transient() && !job.has_lost_lease() && !STOP.load(Relaxed) => {
+                    eprintln!("highwater: cannot settle message {}: {error}; retrying", job.message.id);
+                    thread::sleep(RETRY_PAUSE);
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Returns whether the lease was still valid, or could be retaken.
@@ -288,7 +303,7 @@ impl Worker<'_> {
                 Ok(false) => return job.leased_until_ms.store(0, Relaxed),
                 Err(error) => {
                     eprintln!("highwater: cannot extend the lease of message {}: {error}", job.message.id);
-                    pause = interval.min(Duration::from_secs(1));
+                    pause = interval.min(RETRY_PAUSE);
                 }
             }
         }

@@ -162,7 +162,7 @@ pub(super) async fn receive(call: &mut Call<'_>, requested: Receive) -> Reply<Re
     let Response::Messages(found, number) = call.run(request).await? else { return Err(Problem::unexpected()) };
     let (withheld, alone_seconds) = if found.is_empty() { (number.is_some(), None) } else { (false, number) };
     let releases = releases(&found);
-    let run_alone = found.iter().filter(|one| one.should_run_alone()).map(|one| one.id.to_string()).collect();
+    let run_alone = api::Delivery::to_run_alone(&found, alone_seconds).iter().map(|one| one.id.to_string()).collect();
     let now = call.node.wall();
     let messages = found.into_iter().map(|one| render_message(one, now)).collect();
     deliver(call, releases, Received { messages, withheld, run_alone, alone_seconds }).await

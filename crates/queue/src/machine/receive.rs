@@ -131,20 +131,34 @@ impl Machine {
 
     /// The response to a receive that returns these messages. An empty one says whether ready messages are withheld.
     #[must_use]
-    pub fn receive_response(&self, number: u64, receive: &Receive, messages: Vec<Delivery>) -> Response {
+    pub fn receive_response(&self, number: u64, receive: &Receive, mut messages: Vec<Delivery>) -> Response {
         let withholds = |queue: &Queue| !queue.stored.paused && queue.has_deliverable(&self.chunks, &receive.groups);
         let is_withheld = messages.is_empty() && self.queues.get(&number).is_some_and(withholds);
-        let alone_seconds = self.alone_seconds(number, receive, &messages);
+        let alone_seconds = self.choose_alone(number, receive, &mut messages);
         Response::Messages(messages, alone_seconds.or(is_withheld.then_some(0)))
     }
 
-    /// For how long a named worker runs the first suspect among these messages alone.
-    fn alone_seconds(&self, number: u64, receive: &Receive, messages: &[Delivery]) -> Option<u64> {
-        let suspect = messages.iter().find(|message| message.should_run_alone())?;
+    /// For how long a named worker runs the first of [`Delivery::to_run_alone`] alone. A job that was excused on its
+    /// last attempt shows nothing of that, so it moves to the front.
+    fn choose_alone(&self, number: u64, receive: &Receive, messages: &mut [Delivery]) -> Option<u64> {
         worker_of(receive)?;
         let queue = self.queues.get(&number)?;
-        let lease = queue.delivery.leases.get(&self.find_message(number, suspect.id).ok()?)?;
-        Some(lease.blame.alone_seconds(receive.lease_seconds.unwrap_or(queue.stored.settings.lease_seconds)))
+        let settings = &queue.stored.settings;
+        let blame =
+            |message: &Delivery| Some(queue.delivery.leases.get(&self.find_message(number, message.id).ok()?)?.blame);
+        let was_excused = |message: &Delivery| {
+            crashes::is_last_retry(message.attempts, settings.max_attempts)
+                && blame(message).is_some_and(|blame| blame.excuses > 0)
+        };
+        let chosen = match messages.iter().position(Delivery::should_run_alone) {
+            Some(suspect) => suspect,
+            None => {
+                let excused = messages.iter().position(was_excused)?;
+                messages[..=excused].rotate_right(1);
+                0
+            }
+        };
+        Some(blame(&messages[chosen])?.alone_seconds(receive.lease_seconds.unwrap_or(settings.lease_seconds)))
     }
 
     /// Notes the time if a receiver that would take more messages leaves some behind, which only a limit causes.

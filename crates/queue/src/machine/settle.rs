@@ -70,21 +70,30 @@ impl Machine {
         }
         // The count without this delivery. A lease that ran out has already counted its attempt.
         let attempts = if hold == Hold::Lapsed { lease.attempts } else { lease.attempts.saturating_sub(1) };
+        // Without this, a job that always fails late would never use up its last attempt.
+        let with_delivery = lease.attempts + u64::from(lease.blame.is_refunded);
+        let blame = Blame { is_refunded: false, ..lease.blame };
         match how {
             Settle::Snooze(_) => return Settlement::Logged { id, attempts, how },
             Settle::Release => {
                 self.tokens.void(delivery);
-                self.change_lease(number, id, |lease| Lease { delivery: 0, attempts, hold: Hold::Lapsed, ..lease });
+                self.change_lease(number, id, |lease| Lease {
+                    delivery: 0,
+                    attempts,
+                    hold: Hold::Lapsed,
+                    blame,
+                    ..lease
+                });
             }
             Settle::Lapse | Settle::SetVisibility(0) => self.lapse(number, id),
             Settle::Extend(seconds) | Settle::SetVisibility(seconds) => {
                 let hold = Hold::Until(self.monotonic + seconds * 1_000);
                 // Its worker is alive, so only what it says now counts.
                 let is_shared = matches!(how, Settle::Extend(_)) && token.ends_with(crashes::SHARED_TOKEN_SUFFIX);
-                let blame = Blame { has_shared_crash: is_shared, ..lease.blame };
-                self.change_lease(number, id, |lease| Lease { hold, blame, ..lease });
+                let blame = Blame { has_shared_crash: is_shared, ..blame };
+                self.change_lease(number, id, |lease| Lease { attempts: with_delivery, hold, blame, ..lease });
             }
-            how => return Settlement::Logged { id, attempts: lease.attempts, how },
+            how => return Settlement::Logged { id, attempts: with_delivery, how },
         }
         Settlement::Decided(true)
     }
@@ -96,8 +105,9 @@ impl Machine {
         let has_company = queue.delivery.share_crash(id);
         let is_suspect =
             || chunks.detail(id).is_some_and(|detail| crashes::is_suspect(attempts, detail.reason.as_deref()));
-        if blame.is_excused(has_company) && is_suspect() {
-            let blame = Blame { excuses: blame.excuses + 1, ..blame };
+        let is_last_retry = crashes::is_last_retry(attempts, queue.stored.settings.max_attempts);
+        if blame.is_excused(has_company) && (is_last_retry || is_suspect()) {
+            let blame = Blame { excuses: blame.excuses + 1, is_refunded: true, ..blame };
             self.change_lease(number, id, |lease| Lease { attempts: attempts - 1, hold: Hold::Lapsed, blame, ..lease });
         } else {
             self.lapse(number, id);

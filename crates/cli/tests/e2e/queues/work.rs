@@ -228,3 +228,25 @@ fn short_lease_is_extended_through_another_node() {
     lab.act("resume", hung);
     assert_eq!((status.success(), pids(folder.path()).as_str()), (true, "started\ndone\n"));
 }
+
+/// The ack was dropped after ten seconds, so the job ran again.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn job_that_ends_in_a_long_outage_is_not_repeated() {
+    let folder = folder();
+    let mut server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"leaseSeconds": 300, "retakeSeconds": 60})).is(201);
+    api.send("q", "job").is(201);
+    let log = folder.path().join("worker.log");
+    let script = "echo started >> pids; until [ -e finish ]; do sleep 0.05; done";
+    let mut worker = queue(&server, "work q --until-empty -- sh -c");
+    let mut worker = worker.arg(script).stderr(fs::File::create(&log).unwrap()).spawn().expect("it runs");
+    pids(folder.path());
+    server.terminate();
+    fs::write(folder.path().join("finish"), "").expect("written");
+    wait_for("the ack to fail", || fs::read_to_string(&log).unwrap().contains("message 1").then_some(()));
+    server.restart();
+    assert!(worker.wait().expect("it ends").success());
+    assert_eq!((pids(folder.path()).as_str(), &api.get("queues/q/stats")["acked"]), ("started\n", &json!(1)));
+}

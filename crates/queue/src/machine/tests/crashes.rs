@@ -84,3 +84,57 @@ fn worker_that_never_runs_a_job_alone_does_not_repeat_it_forever() {
     }
     assert_eq!(dead_count(&spool), 2);
 }
+
+/// Regression: a job that had no attempt left to run alone died with the one that crashed.
+#[test]
+fn last_attempt_that_shares_a_crash_is_repeated_alone() {
+    for max_attempts in [2, 3] {
+        let mut spool = Spool::new(Settings { max_attempts, ..Settings::default() });
+        spool.fill(2);
+        for _ in 1..max_attempts {
+            for message in spool.receive("q", 2) {
+                assert!(spool.settle(&message, NACK));
+            }
+        }
+        let (both, alone_seconds) = receive(&mut spool, "worker", 2);
+        assert_eq!((both.len(), alone_seconds), (2, None));
+        spool.advance_and_commit(LEASE_SECONDS + 1);
+        assert_eq!(dead_count(&spool), 0);
+        let mut run_alone = |worker| {
+            let (messages, alone_seconds) = receive(&mut spool, worker, 1);
+            assert_eq!(Delivery::to_run_alone(&messages, alone_seconds), [&messages[0]]);
+            messages[0].clone()
+        };
+        let [healthy, crashing] = ["one", "two"].map(&mut run_alone);
+        assert!(spool.settle(&healthy, Settle::Ack));
+        spool.advance_and_commit(LEASE_SECONDS + 1);
+        assert_eq!(ids_of(&spool.browse("q", Some(State::Dead))), [crashing.id]);
+    }
+}
+
+#[test]
+fn single_attempt_is_not_repeated_after_a_shared_crash() {
+    let mut spool = Spool::new(Settings { max_attempts: 1, ..Settings::default() });
+    spool.fill(2);
+    assert_eq!(receive(&mut spool, "worker", 2).0.len(), 2);
+    spool.advance_and_commit(LEASE_SECONDS + 1);
+    assert_eq!(dead_count(&spool), 2);
+}
+
+#[test]
+fn excused_attempt_counts_if_its_worker_fails_it_late() {
+    for extends_first in [false, true] {
+        let mut spool = Spool::new(Settings { max_attempts: 2, ..Settings::default() });
+        spool.fill(2);
+        for message in spool.receive("q", 2) {
+            assert!(spool.settle(&message, NACK));
+        }
+        let both = receive(&mut spool, "worker", 2).0;
+        spool.advance_and_commit(LEASE_SECONDS + 1);
+        for message in both {
+            assert!(!extends_first || spool.settle(&message, Settle::Extend(LEASE_SECONDS)));
+            assert!(spool.settle(&message, NACK));
+        }
+        assert_eq!(dead_count(&spool), 2);
+    }
+}

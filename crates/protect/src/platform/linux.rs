@@ -4,16 +4,19 @@ use super::Watch;
 use super::mount_table::MountTable;
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
-use rustix::process::{self, Pid, Signal, WaitOptions};
+use rustix::process::{self, DumpableBehavior, Gid, Pid, Signal, Uid, WaitOptions};
+use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::{OsStr, c_int};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::{fs, io};
+use std::sync::OnceLock;
+use std::{fs, io, thread};
 
 /// A path of this executable that stays valid when an upgrade replaces the file.
 pub fn own_executable() -> io::Result<PathBuf> {
@@ -105,6 +108,27 @@ fn parent_of(pid: Pid) -> Option<Pid> {
     let status = String::from_utf8_lossy(&status);
     let parent = status.lines().find_map(|line| line.strip_prefix("PPid:"))?;
     Pid::from_raw(parent.trim().parse().ok()?)
+}
+
+/// Calls `read`, which looks into this folder of `/proc`. In a container, root lacks `CAP_SYS_PTRACE`, so the files of
+/// a program that runs as another user can be read only as that user. A thread of its own then takes that user's IDs.
+pub(crate) fn inspect<T: Send>(folder: &Path, read: impl Fn() -> T + Sync) -> T {
+    static DUMPABLE: OnceLock<Result<DumpableBehavior, Errno>> = OnceLock::new();
+    let is_denied =
+        || fs::File::open(folder.join("maps")).is_err_and(|it| it.kind() == io::ErrorKind::PermissionDenied);
+    let read_as_owner = || {
+        let owner = fs::metadata(folder).ok().filter(|owner| owner.uid() != 0)?;
+        let dumpable = DUMPABLE.get_or_init(process::dumpable_behavior).ok()?;
+        // The real and saved IDs stay root's, so that user cannot signal or trace the thread.
+        let switched = set_thread_res_gid(None, Gid::from_raw(owner.gid()), None)
+            .and_then(|()| set_thread_res_uid(None, Uid::from_raw(owner.uid()), None));
+        // A change of IDs clears this for the whole process. Other commands need it to open our files through `/proc`.
+        _ = process::set_dumpable_behavior(dumpable);
+        switched.ok().map(|()| read())
+    };
+    let on_own_thread =
+        || thread::scope(|scope| thread::Builder::new().spawn_scoped(scope, read_as_owner).ok()?.join().ok()?);
+    (process::geteuid().is_root() && is_denied()).then(on_own_thread).flatten().unwrap_or_else(&read)
 }
 
 /// Whether a signal has stopped this process of ours. In another PID namespace, the number is another program's.

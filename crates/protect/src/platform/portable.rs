@@ -40,6 +40,10 @@ pub fn has_descendants(group: Pid) -> bool {
     process::test_kill_process_group(group).is_ok()
 }
 
+pub(crate) fn inspect<T: Send>(_folder: &Path, read: impl Fn() -> T + Sync) -> T {
+    read()
+}
+
 /// Misses a descendant that has left the process group.
 pub fn signal_descendants(group: Pid, signal: Signal) {
     // The group may have ended.

@@ -1,5 +1,6 @@
 //! Finds the files that other processes have open for writing.
 
+use crate::platform::inspect;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -33,7 +34,7 @@ pub(crate) fn writable(process: &Path) -> Vec<Descriptor> {
         let inode = inode.or_else(|| Some(link.path().metadata().ok()?.ino()))?;
         Some(Descriptor { inode, path, is_output: flags & libc::O_APPEND != 0 || number <= LAST_STANDARD_STREAM })
     };
-    process.join("fd").read_dir().into_iter().flatten().flatten().filter_map(describe).collect()
+    inspect(process, || process.join("fd").read_dir().into_iter().flatten().flatten().filter_map(describe).collect())
 }
 
 /// Returns the flags and the inode. Source: proc_pid_fdinfo(5).

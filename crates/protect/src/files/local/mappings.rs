@@ -3,6 +3,7 @@
 use super::descriptors;
 use super::disk::Disk;
 use crate::files::name::Name;
+use crate::platform::inspect;
 use crate::tree::classify::has_stream;
 use crate::tree::exclude::is_excluded;
 use crate::tree::files::OsFiles;
@@ -26,7 +27,8 @@ pub(crate) struct Mapping {
 pub(crate) fn scan() -> BTreeSet<Mapping> {
     let mut found = BTreeSet::new();
     for process in descriptors::processes() {
-        let mappings = Vec::from_iter(parse(&std::fs::read(process.join("maps")).unwrap_or_default()));
+        let maps = inspect(&process, || std::fs::read(process.join("maps")).unwrap_or_default());
+        let mappings = Vec::from_iter(parse(&maps));
         if mappings.iter().any(|mapping| mapping.path == Path::new(AIO_RING)) {
             let files = descriptors::writable(&process).into_iter().filter(|it| !it.is_output && holds_data(&it.path));
             found.extend(files.map(|file| Mapping { inode: file.inode, path: file.path }));

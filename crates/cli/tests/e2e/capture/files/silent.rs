@@ -4,7 +4,8 @@ use super::busy::run_python;
 use super::{read, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::fixture::wait_for;
+use crate::capture::site::Running;
+use crate::fixture::{ProcessOutput, program, wait_for};
 use std::fs;
 use std::io::Write as _;
 
@@ -76,4 +77,33 @@ time.sleep(1000)
     gated.capture.wait_for("files_mapped: table");
     confirm(&gated);
     place.run("db status --check data").fails(5, &["files_mapped: table", "innodb_use_native_aio=0"]);
+}
+
+/// Regression: root in a container could not read the mappings of a program that `gosu` had started.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_mapping_of_another_user_is_reported_without_the_right_to_trace() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/store", "old");
+    // Any other user has no such right to begin with, and cannot change users.
+    let (restriction, user) = match rustix::process::geteuid().is_root() {
+        true => ("--bounding-set=-sys_ptrace", "--reuid=65534 --regid=65534 --clear-groups"),
+        false => ("--no-new-privs", "--no-new-privs"),
+    };
+    // A change of user cancels the signal that would end it with its parent.
+    let mapping = "
+import mmap, os, time
+parent, mapped = os.getppid(), mmap.mmap(3, 0)
+while os.getppid() == parent:
+    time.sleep(0.1)
+";
+    let script = format!("exec setpriv {user} /usr/bin/python3 -c '{mapping}' 3<>data/store");
+    let mut command = program("setpriv");
+    command.args([restriction, env!("CARGO_BIN_EXE_highwater"), "protect", &place.url, "data/", "--files"]);
+    command.args(["--", "sh", "-c", &script]).current_dir(place.path(""));
+    let mut running = Running::ready(&mut command);
+    running.wait_for("files_mapped: store");
+    // Other commands must still be able to open its files.
+    let own_file = format!("/proc/{}/fd/2", running.process.id());
+    ProcessOutput::of(program("setpriv").args([restriction, "readlink", &own_file]), b"").ok();
 }

@@ -177,6 +177,9 @@ impl Captures {
                 }
                 self.record_members(Roster::is_read_due);
             }
+            if let Some(files) = &self.files {
+                files.check_stream(self.list().iter().any(|database| database.name.is_in_directory()));
+            }
             self.record_transfers();
             self.await_next_report();
         }

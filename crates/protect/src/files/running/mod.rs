@@ -64,6 +64,7 @@ impl Running {
             is_damaged: false.into(),
             is_stream_lost: false.into(),
             is_silent: false.into(),
+            last_failure: Mutex::default(),
             withholds_deletions: false.into(),
             syncer: OnceLock::new(),
             started: Instant::now(),
@@ -110,6 +111,11 @@ impl Running {
     /// Why the files are not all protected.
     pub fn condition(&self) -> Option<Condition> {
         self.shared.condition().or_else(|| crate::files::local::mappings::check(&self.barrier().disk, &self.logs))
+    }
+
+    /// Makes a request, unless a database's checks already show whether the store works.
+    pub fn check_stream(&self, has_database: bool) {
+        upkeep::check_alone(&self.shared, has_database);
     }
 
     pub fn show_silence(&self, is_silent: bool) {

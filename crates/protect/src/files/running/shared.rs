@@ -60,6 +60,15 @@ impl LostChunks {
     }
 }
 
+/// An idle check of the catalog's stream that has failed.
+pub(super) struct FailedCheck {
+    pub condition: Condition,
+    /// The one before it has failed too.
+    pub is_repeat: bool,
+    /// The writer's progress at that time. A later write shows that the failure is over.
+    pub progress: u64,
+}
+
 pub(super) struct Shared {
     pub barrier: Arc<Barrier>,
     pub url: String,
@@ -88,6 +97,7 @@ pub(super) struct Shared {
     pub is_stream_lost: AtomicBool,
     /// The check of an idle directory without a database has hung.
     pub is_silent: AtomicBool,
+    pub last_failure: Mutex<Option<FailedCheck>>,
     pub withholds_deletions: AtomicBool,
     /// Runs [`super::syncing::run`].
     pub syncer: OnceLock<Thread>,
@@ -140,6 +150,14 @@ impl Shared {
         condition
     }
 
+    /// Why the idle checks fail, if they still count. A stop makes its own.
+    pub fn failed_check(&self) -> Option<Condition> {
+        let progress = self.barrier.activity.progress.load(SeqCst);
+        let counts =
+            |failed: &&FailedCheck| failed.is_repeat && failed.progress == progress && !self.is_closing.load(SeqCst);
+        self.last_failure.locked().as_ref().filter(counts).map(|failed| failed.condition.clone())
+    }
+
     /// Why the files are not all protected.
     pub fn condition(&self) -> Option<Condition> {
         if let Some(error) = &*self.barrier.activity.trouble.locked() {
@@ -147,6 +165,9 @@ impl Shared {
         }
         if self.is_silent.load(SeqCst) {
             return Some(Condition::coded(Code::Unavailable, format!("{} does not respond", self.url)));
+        }
+        if let Some(condition) = self.failed_check() {
+            return Some(condition);
         }
         if self.is_stream_lost.load(SeqCst) {
             return Some(Condition::coded(Code::DatabaseMissing, describe_loss(&self.url, FILES)));

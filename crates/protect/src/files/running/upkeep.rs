@@ -1,7 +1,7 @@
 //! Keeps the store in order: looks for lost chunks, collects, and deletes the streams of expired databases.
 
 use super::host::OsHost;
-use super::shared::Shared;
+use super::shared::{FailedCheck, Shared};
 use crate::error::Result;
 use crate::files::catalog::Change;
 use crate::files::cut::Cutter;
@@ -16,7 +16,7 @@ use crate::ownership::record_at;
 use crate::record;
 use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
-use highwater_sqlite::capture::{Options, forget_access};
+use highwater_sqlite::capture::{Condition, Options, forget_access};
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
@@ -75,7 +75,8 @@ pub(super) fn run(shared: &Shared, writer: &Writer) {
             collect_if_due(shared, writer, &mut history, damaged_at_ms)
         };
         if result.is_err() || looked_at.elapsed() >= look_interval {
-            look_for_stream(shared, writer);
+            // An outage shows in the checks of the databases, or in `check_alone`.
+            drop(look_for_stream(shared, writer));
             looked_at = Instant::now();
         }
         pause = if result.is_ok() { TICK } else { RETRY };
@@ -90,11 +91,27 @@ pub(super) fn run(shared: &Shared, writer: &Writer) {
     }
 }
 
-/// While no file changes, nothing else would show that all of them are gone. An outage changes nothing.
-fn look_for_stream(shared: &Shared, writer: &Writer) {
-    let Ok(head) = writer.store.remote.head() else { return };
+/// While no file changes, nothing else would show that all of them are gone.
+fn look_for_stream(shared: &Shared, writer: &Writer) -> Result<()> {
+    let head = writer.store.remote.head()?;
     let is_lost = head.is_none_or(|head| head.incarnation != writer.store.incarnation);
     if shared.is_stream_lost.swap(is_lost, SeqCst) != is_lost {
+        shared.publish();
+    }
+    Ok(())
+}
+
+/// Does for files without a database what an idle database does for its stream. Two failures in a row end the protection.
+pub(super) fn check_alone(shared: &Shared, has_database: bool) {
+    let before = shared.failed_check();
+    let writer = shared.barrier.writer.get().filter(|_| !has_database);
+    let error = writer.and_then(|writer| look_for_stream(shared, writer).err());
+    let progress = shared.barrier.activity.progress.load(SeqCst);
+    let mut failed = shared.last_failure.locked();
+    let is_repeat = failed.as_ref().is_some_and(|earlier| earlier.progress == progress);
+    *failed = error.map(|error| FailedCheck { condition: Condition::of(&error), is_repeat, progress });
+    drop(failed);
+    if shared.failed_check() != before {
         shared.publish();
     }
 }

@@ -5,7 +5,7 @@ use super::{noise, tree, write};
 use crate::capture::directories::confirm;
 use crate::capture::gate::Gated;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, ROWS, insert};
+use crate::capture::site::{CREATE, ROWS, Running, insert};
 use crate::content::{stock, stock_write};
 use crate::fixture::wait_for;
 use std::fs;
@@ -246,6 +246,17 @@ fn idle_files_are_not_protected_once_their_stream_is_gone() {
     drop(gated);
     place.run("protect URL data/ --adopt -- true").ok();
     assert_eq!(lacking(&place, "URL"), [""; 0]);
+}
+
+/// Regression: only the checks of databases reached the verdict.
+#[test]
+fn idle_files_without_a_database_are_not_protected_while_their_store_is_gone() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/first", "text");
+    let _running = Running::ready(&mut place.command("protect URL data/ --files -- sleep 1000"));
+    await_protection(&place);
+    fs::rename(place.path("replica/app"), place.path("away")).unwrap();
+    wait_for("the verdict", || (place.run("db status data --check").status == 5).then_some(()));
 }
 
 #[test]

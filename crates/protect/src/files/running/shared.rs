@@ -65,8 +65,8 @@ pub(super) struct FailedCheck {
     pub condition: Condition,
     /// The one before it has failed too.
     pub is_repeat: bool,
-    /// The writer's progress at that time. A later write shows that the failure is over.
-    pub progress: u64,
+    /// The count of writes at that time. A later one shows that the failure is over.
+    pub writes: u64,
 }
 
 pub(super) struct Shared {
@@ -152,9 +152,9 @@ impl Shared {
 
     /// Why the idle checks fail, if they still count. A stop makes its own.
     pub fn failed_check(&self) -> Option<Condition> {
-        let progress = self.barrier.activity.progress.load(SeqCst);
+        let writes = self.barrier.activity.writes.load(SeqCst);
         let counts =
-            |failed: &&FailedCheck| failed.is_repeat && failed.progress == progress && !self.is_closing.load(SeqCst);
+            |failed: &&FailedCheck| failed.is_repeat && failed.writes == writes && !self.is_closing.load(SeqCst);
         self.last_failure.locked().as_ref().filter(counts).map(|failed| failed.condition.clone())
     }
 

@@ -101,15 +101,15 @@ fn look_for_stream(shared: &Shared, writer: &Writer) -> Result<()> {
     Ok(())
 }
 
-/// Does for files without a database what an idle database does for its stream. Two failures in a row end the protection.
+/// Does for files without a database what an idle database does for its stream: two failures end the protection.
 pub(super) fn check_alone(shared: &Shared, has_database: bool) {
     let before = shared.failed_check();
     let writer = shared.barrier.writer.get().filter(|_| !has_database);
     let error = writer.and_then(|writer| look_for_stream(shared, writer).err());
-    let progress = shared.barrier.activity.progress.load(SeqCst);
+    let writes = shared.barrier.activity.writes.load(SeqCst);
     let mut failed = shared.last_failure.locked();
-    let is_repeat = failed.as_ref().is_some_and(|earlier| earlier.progress == progress);
-    *failed = error.map(|error| FailedCheck { condition: Condition::of(&error), is_repeat, progress });
+    let is_repeat = failed.as_ref().is_some_and(|earlier| earlier.writes == writes);
+    *failed = error.map(|error| FailedCheck { condition: Condition::of(&error), is_repeat, writes });
     drop(failed);
     if shared.failed_check() != before {
         shared.publish();

@@ -42,6 +42,8 @@ pub(crate) struct Activity {
     pub trouble: Mutex<Option<Error>>,
     /// Rises with each chunk and append.
     pub progress: AtomicU64,
+    /// Counts the chunks and appends that the store has accepted.
+    pub writes: AtomicU64,
     /// Ends the retries.
     pub is_abandoned: AtomicBool,
 }
@@ -186,7 +188,8 @@ impl Writer {
             }
             match appended {
                 Ok(range) if range.start == position.end => {
-                    *position = Position { seq: position.seq + 1, end: range.end }
+                    *position = Position { seq: position.seq + 1, end: range.end };
+                    self.count_write();
                 }
                 _ => return Err(Error::TakenOver),
             }
@@ -266,7 +269,14 @@ impl Writer {
         self.as_owner(|snapshots| snapshots.put_chunk(id, bytes))?;
         self.corrupt.locked().remove(&id);
         self.stored.locked().insert(id);
+        self.count_write();
         Ok(())
+    }
+
+    fn count_write(&self) {
+        if let Some(activity) = &self.activity {
+            activity.writes.fetch_add(1, SeqCst);
+        }
     }
 
     fn resolve_doubt(&self) -> Result<()> {

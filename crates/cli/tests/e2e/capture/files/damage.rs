@@ -250,12 +250,15 @@ fn idle_files_are_not_protected_once_their_stream_is_gone() {
 
 /// Regression: only the checks of databases reached the verdict.
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn idle_files_without_a_database_are_not_protected_while_their_store_is_gone() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/first", "text");
     let _running = Running::ready(&mut place.command("protect URL data/ --files -- sleep 1000"));
     await_protection(&place);
     fs::rename(place.path("replica/app"), place.path("away")).unwrap();
+    // The verdict takes two checks, which are this far apart.
+    std::thread::sleep(std::time::Duration::from_secs(10));
     wait_for("the verdict", || (place.run("db status data --check").status == 5).then_some(()));
 }
 

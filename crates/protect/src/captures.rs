@@ -32,6 +32,8 @@ pub(crate) struct View {
     pub failure: Option<Error>,
     /// The first path of the directory that may take commits and is not replicated, or else what its record reports.
     pub gap: Option<Condition>,
+    /// Why a new database has no capture yet.
+    pub postponed: Option<Error>,
     pub has_ended: bool,
 }
 
@@ -114,7 +116,16 @@ impl Captures {
         {
             files.barrier().note_new_members();
         }
-        self.registry.rotations.settle(|| self.list());
+        let postponed = driver.machine.postponed().values().next().cloned();
+        if let Some(files) = &self.files {
+            files.show_postponed(postponed.as_ref().map(Condition::of));
+        }
+        match &postponed {
+            Some(error) if self.view.locked().postponed.is_none() => log!("{error}"),
+            // It may have the rows of a replaced database, whose stream must keep them until it has joined.
+            Some(_) => {}
+            None => self.registry.rotations.settle(|| self.list()),
+        }
         let gap = driver.tree.as_ref().and_then(|tree| tree.gaps().next());
         *self.view.locked() = View {
             asleep: driver.machine.count_asleep(),
@@ -124,6 +135,7 @@ impl Captures {
                 .whole_condition
                 .locked()
                 .clone()),
+            postponed,
             has_ended: driver.machine.has_ended(),
         };
         decision
@@ -305,11 +317,18 @@ impl Captures {
 
     /// Waits until the streams have every commit so far. `false` after `timeout` without progress, or a stop.
     pub fn await_replication(&self, timeout: Duration) -> bool {
-        let mut input = Input::Responses;
+        let (mut input, mut postponed_at) = (Input::Responses, None);
         loop {
             input = match self.step(input) {
                 Decision::Release => return true,
                 Decision::Reset => return false,
+                Decision::AwaitSpace => {
+                    if postponed_at.get_or_insert_with(Instant::now).elapsed() >= timeout {
+                        return false;
+                    }
+                    std::thread::sleep(Duration::from_millis(TICK_MS));
+                    Input::Responses
+                }
                 Decision::AwaitReplication(round, mut members) => {
                     // A wait for a database that waits for another would see no progress, and time out.
                     members.sort_by_cached_key(|member| self.registry.rotations.rank(&member.handle.name.relative));
@@ -343,6 +362,7 @@ impl Members for Captures {
             awake: driver.machine.awake().map(|member| member.handle.clone()).collect(),
             departed: std::mem::take(&mut *self.registry.departed.locked()),
             is_failing: driver.machine.failure().is_some_and(|failure| !failure.is_fenced()),
+            postponed: driver.machine.postponed().keys().cloned().collect(),
         }
     }
 

@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::machine::{Decision, Input, Machine, Origin, Output};
 use crate::tree::Tree;
 use crate::tree::files::Files;
+use highwater_client::code::{Code, Coded as _};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -116,11 +117,15 @@ impl<F: Files, H: Host> Driver<F, H> {
             }
             (Output::Start(_), Some(tree)) if !machine.has_room() => return Err(too_many_databases(&tree.root)),
             (Output::Start(file), Some(tree)) => {
-                let handle = host.start(&file)?;
-                if handle.is_none() {
-                    tree.revisited.insert(file.clone());
-                }
-                Some(handle.map_or(Input::Vanished, |handle| Input::Joined(file, Origin::Created, handle)))
+                let unstarted = match host.start(&file) {
+                    Ok(Some(handle)) => return Ok(Some(Input::Joined(file, Origin::Created, handle))),
+                    Ok(None) => Input::Vanished,
+                    // The program may free space itself, and a member rides out a full disk too.
+                    Err(error) if error.kind() == Code::DiskFull => Input::Postponed(file.clone(), error),
+                    Err(error) => return Err(error),
+                };
+                tree.revisited.insert(file);
+                Some(unstarted)
             }
             (Output::Settle(purpose), _) => Some(Input::Settled(purpose)),
             // The watch precedes the capture's last look at its files. So each commit is either in the stream by then,

@@ -84,6 +84,8 @@ pub(crate) enum Input<H> {
     Removed(PathBuf),
     /// A new database cannot join before the directory is examined again.
     Vanished,
+    /// A new database cannot join until its disk has more space. Each examination finds it again.
+    Postponed(PathBuf, Error),
     /// It has had nothing to do for a while.
     Idle(PathBuf),
     Slept(PathBuf),
@@ -109,7 +111,7 @@ pub(crate) enum Output<H> {
     RemoveIfDeleted(Member<H>),
     /// Precedes the starts of these files, because each start changes a folder and would prolong the next wait.
     AwaitFolders(BTreeSet<PathBuf>),
-    /// Results in `Joined` or `Vanished`.
+    /// Results in `Joined`, `Vanished` or `Postponed`.
     Start(PathBuf),
     /// Results in `Settled`.
     Settle(Purpose),
@@ -128,6 +130,8 @@ pub(crate) enum Decision<H> {
     AwaitReplication(Round, Vec<Member<H>>),
     /// Ask whether the directory's last start is this one, and this member's stream is still its own.
     AwaitOwnership(Round, Option<Member<H>>),
+    /// A new database has commits and no capture. Wait for a tick, and begin the round again.
+    AwaitSpace,
     Release,
     Reset,
 }
@@ -151,6 +155,8 @@ pub(crate) struct Machine<H> {
     confirmed: u64,
     /// A member was removed since the last examination.
     has_removed: bool,
+    /// The databases of the last examination that have not joined, and why.
+    postponed: BTreeMap<PathBuf, Error>,
     check_turn: usize,
     rechecked_at_ms: u64,
     /// Why the program is stopped. No response passes after that.
@@ -171,6 +177,7 @@ impl<H: Clone> Machine<H> {
             created: 0,
             confirmed: 0,
             has_removed: false,
+            postponed: BTreeMap::new(),
             check_turn: 0,
             rechecked_at_ms: 0,
             failure: None,
@@ -199,13 +206,17 @@ impl<H: Clone> Machine<H> {
         self.failure.as_ref()
     }
 
+    pub fn postponed(&self) -> &BTreeMap<PathBuf, Error> {
+        &self.postponed
+    }
+
     pub fn has_ended(&self) -> bool {
         self.has_ended
     }
 
     /// Whether a round needs nothing but an unchanged directory and members without pending commits.
     pub fn may_release_at_once(&self) -> bool {
-        self.is_open() && self.confirmed == self.created
+        self.is_open() && self.confirmed == self.created && self.postponed.is_empty()
     }
 
     fn is_open(&self) -> bool {
@@ -233,6 +244,10 @@ impl<H: Clone> Machine<H> {
             Input::Removed(file) => self.remove(&file),
             Input::Vanished => {
                 self.has_removed = true;
+                Vec::new()
+            }
+            Input::Postponed(file, error) => {
+                self.postponed.insert(file, error);
                 Vec::new()
             }
             Input::Idle(file) => self.try_sleep(&file),
@@ -269,6 +284,7 @@ impl<H: Clone> Machine<H> {
     }
 
     fn apply(&mut self, purpose: Purpose, changes: Changes) -> Vec<Output<H>> {
+        self.postponed.clear();
         let mut outputs = Vec::new();
         for file in changes.touched {
             outputs.extend(self.wake(file));
@@ -297,13 +313,15 @@ impl<H: Clone> Machine<H> {
         match purpose {
             Purpose::Tick => self.tick(now_ms),
             Purpose::Retry { id, file } if self.is_member(id, &file) => decide(Decision::Reset),
+            Purpose::Round | Purpose::Retry { .. } if !self.postponed.is_empty() => decide(Decision::AwaitSpace),
             // A database that the program has deleted meanwhile needs no confirmation.
             Purpose::Round | Purpose::Retry { .. } => {
                 decide(Decision::AwaitReplication(Round { created: self.created }, self.awake().cloned().collect()))
             }
             Purpose::Close => {
                 self.has_ended = true;
-                Vec::new()
+                // No stream has the commits of a database that has never joined.
+                self.postponed.pop_first().map_or_else(Vec::new, |(_, error)| self.stop_program(error))
             }
         }
     }

@@ -91,7 +91,7 @@ impl Summary {
         let (list, view) = (captures.list(), captures.view());
         let mut summary = Self { databases: list.len(), asleep: view.asleep, ..Self::default() };
         (summary.files, summary.pending_files) = captures.files.as_ref().map(Running::counts).unwrap_or_default();
-        if let Some(failure) = view.failure {
+        if let Some(failure) = view.failure.or(view.postponed) {
             summary.add(Condition::of(&failure));
         } else if list.is_empty() && summary.files == 0 {
             summary.add(Condition::coded(Code::DatabaseMissing, "the directory has no database"));

@@ -31,6 +31,7 @@ fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
         "overflow",
         "outage",
         "takeover",
+        "postpone",
         "sleep",
         "wake",
         "remove",

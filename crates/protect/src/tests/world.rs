@@ -12,7 +12,9 @@ use crate::tree::Tree;
 use crate::tree::classify::with_suffix;
 use crate::tree::exclude::Exclusions;
 use highwater_base::Random as _;
+use highwater_client::code::Code;
 use highwater_objects::memory::{Conditions, MemoryStore};
+use highwater_sqlite::capture::Condition;
 use highwater_sqlite::capture::hold::{self, Hold};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -55,6 +57,8 @@ struct SimulatedHost {
     store: Arc<MemoryStore>,
     program: Program,
     is_stopped: bool,
+    /// No capture folder can be created.
+    is_disk_full: bool,
     trace: Vec<&'static str>,
 }
 
@@ -62,6 +66,10 @@ impl Host for SimulatedHost {
     type Handle = Handle;
 
     fn start(&mut self, file: &Path) -> Result<Option<Handle>> {
+        if self.is_disk_full {
+            self.trace.push("postpone");
+            return Err(Error::Capture(Condition::coded(Code::DiskFull, file.display())));
+        }
         let mut disk = self.disk.borrow_mut();
         for suffix in PRIVATE_FILES {
             disk.create(&with_suffix(file, suffix), Content::Private);
@@ -128,6 +136,7 @@ enum Waiter {
 enum Wait {
     Replication(Round, Vec<(Member<Handle>, Hold)>),
     Ownership(Round),
+    Space,
 }
 
 struct World {
@@ -173,8 +182,14 @@ impl World {
         tree.foreign.insert(Path::new(ROOT).join(NESTED));
         let found = tree.scan(&|_| false).expect("it can be read");
         let databases = tree.account(&BTreeSet::new(), found);
-        let host =
-            SimulatedHost { disk: disk.clone(), store: store.clone(), program, is_stopped: false, trace: Vec::new() };
+        let host = SimulatedHost {
+            disk: disk.clone(),
+            store: store.clone(),
+            program,
+            is_stopped: false,
+            is_disk_full: false,
+            trace: Vec::new(),
+        };
         let mut driver = Driver::new(Some(tree), host);
         for file in databases {
             let handle = driver.host.start(&file).ok().flatten().expect("it starts");
@@ -200,7 +215,7 @@ impl World {
     }
 
     fn disturb(&mut self) -> Checked {
-        let SimulatedHost { program, trace, .. } = &mut self.driver.host;
+        let SimulatedHost { program, trace, is_disk_full, .. } = &mut self.driver.host;
         match program.random.below(200) {
             0..70 => trace.push(program.act(&mut self.disk.borrow_mut())),
             70..72 => {
@@ -217,6 +232,8 @@ impl World {
                 self.taken_over_at.get_or_insert(self.disk.borrow().inodes.len());
             }
             87..95 => _ = self.store.apply_late_write(),
+            95..97 => *is_disk_full = true,
+            97..110 => *is_disk_full = false,
             _ => {}
         }
         if self.chance(15) { self.respond() } else { Ok(()) }
@@ -275,6 +292,7 @@ impl World {
                 return self.round_succeeded(waiter);
             }
             Decision::Reset => self.round_failed(waiter),
+            Decision::AwaitSpace => self.held.push((waiter, Wait::Space)),
             Decision::AwaitOwnership(round, _) => self.held.push((waiter, Wait::Ownership(round))),
             Decision::AwaitReplication(round, members) => {
                 let hold = |member: Member<Handle>| {
@@ -291,6 +309,7 @@ impl World {
     fn continue_round(&mut self, waiter: Waiter, wait: Wait) -> Checked {
         let (round, mut holds) = match wait {
             Wait::Replication(round, holds) => (round, holds),
+            Wait::Space => return self.step_round(waiter, Input::Responses),
             Wait::Ownership(round) => {
                 if self.taken_over_at.is_some() && !self.is_down {
                     self.driver.step(self.now_ms, Input::Failed(Error::TakenOver));
@@ -351,7 +370,9 @@ impl World {
             let is_accounted_for = match disk.inodes[*inode].content {
                 _ if is_in(EXCLUDED, path) => !is_member,
                 Content::Private => !is_member,
-                Content::Database(_) => is_member || gaps.contains(path),
+                Content::Database(_) => {
+                    is_member || gaps.contains(path) || self.driver.machine.postponed().contains_key(path)
+                }
                 _ => listed.contains_key(path),
             };
             if !is_accounted_for {
@@ -364,6 +385,7 @@ impl World {
     fn heal(&mut self) -> Checked {
         self.is_down = false;
         self.fault_percent = 0;
+        self.driver.host.is_disk_full = false;
         self.held.clear();
         self.released = 0;
         for _ in 0..HEALING_TURNS {

@@ -1,8 +1,8 @@
 // Injects faults into a process through LD_PRELOAD.
-// KILL_AT=N kills it after its Nth change of a directory entry. While the file FULL_FLAG exists, files below a
-// `-capture` directory cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced. While the file
-// THREAD_FLAG exists, no thread starts. KILL_AT_OBJECT=N kills it before its Nth write to a `file://` bucket.
-// While the file HANG_FLAG exists, writes to such a bucket hang.
+// KILL_AT=N kills it after its Nth change of a directory entry. While the file FULL_FLAG exists, no `-capture`
+// directory is created, and files below one cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced.
+// While the file THREAD_FLAG exists, no thread starts. KILL_AT_OBJECT=N kills it before its Nth write to a `file://`
+// bucket. While the file HANG_FLAG exists, writes to such a bucket hang.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -45,6 +45,15 @@ ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
         return -1;
     }
     return REAL(pwrite64)(file, bytes, count, offset);
+}
+
+int mkdir(const char *path, mode_t mode) {
+    const char *flag = getenv("FULL_FLAG");
+    if (flag && access(flag, F_OK) == 0 && strstr(path, "-capture") && access(path, F_OK) != 0) {
+        errno = ENOSPC;
+        return -1;
+    }
+    return REAL(mkdir)(path, mode);
 }
 
 int fdatasync(int file) {

@@ -15,6 +15,7 @@ mod evidence;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod files;
 mod forms;
+mod full_disks;
 mod gate;
 mod harm;
 mod histories;

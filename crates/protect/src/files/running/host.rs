@@ -63,13 +63,14 @@ impl Host for OsHost {
     }
 
     fn note(&mut self) -> Note<Self::Commits> {
-        let Membership { all, awake, departed, is_failing } = self.members.refresh();
+        let Membership { all, awake, departed, is_failing, postponed } = self.members.refresh();
         let name_of = |file: &Path| Name::within(&self.shared.barrier.disk.root, file);
         let tickets = Vec::from_iter(
             awake.iter().map(|it| self.may_take_ticket(it).then(|| it.capture.ticket_without_response())),
         );
-        let mut databases = BTreeSet::new();
-        let mut is_complete = !is_failing;
+        // As a file, such a database would displace the one that had its name, whose rows may be nowhere else yet.
+        let mut databases = BTreeSet::from_iter(postponed.iter().filter_map(|it| name_of(it)));
+        let mut is_complete = !is_failing && postponed.is_empty();
         for (database, ticket) in awake.iter().zip(tickets) {
             let is_logged = !is_failing && ticket.is_some_and(|ticket| database.capture.await_logged(ticket));
             if !is_logged {

@@ -61,6 +61,7 @@ impl Running {
             collecting: Mutex::default(),
             lost_chunks: Mutex::default(),
             whole_condition: Mutex::default(),
+            postponed: Mutex::default(),
             is_damaged: false.into(),
             is_stream_lost: false.into(),
             is_silent: false.into(),
@@ -124,6 +125,10 @@ impl Running {
 
     pub fn show_whole_condition(&self, condition: Option<Condition>) {
         *self.shared.whole_condition.locked() = condition;
+    }
+
+    pub fn show_postponed(&self, condition: Option<Condition>) {
+        *self.shared.postponed.locked() = condition;
     }
 
     /// Must precede a response that does not wait for the store.

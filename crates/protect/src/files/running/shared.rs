@@ -43,6 +43,8 @@ pub(crate) struct Membership {
     /// The files that have left since the last call.
     pub departed: Vec<PathBuf>,
     pub is_failing: bool,
+    /// The new databases that have yet to join.
+    pub postponed: Vec<PathBuf>,
 }
 
 /// The chunks that the store no longer has.
@@ -91,6 +93,8 @@ pub(super) struct Shared {
     pub lost_chunks: Mutex<LostChunks>,
     /// Why the directory as a whole is not protected.
     pub whole_condition: Mutex<Option<Condition>>,
+    /// Why a new database is neither captured nor stored as a file.
+    pub postponed: Mutex<Option<Condition>>,
     /// The catalog cannot be read from its stream.
     pub is_damaged: AtomicBool,
     /// That stream was deleted or replaced.
@@ -166,7 +170,7 @@ impl Shared {
         if self.is_silent.load(SeqCst) {
             return Some(Condition::coded(Code::Unavailable, format!("{} does not respond", self.url)));
         }
-        if let Some(condition) = self.failed_check() {
+        if let Some(condition) = self.failed_check().or_else(|| self.postponed.locked().clone()) {
             return Some(condition);
         }
         if self.is_stream_lost.load(SeqCst) {

@@ -88,13 +88,20 @@ impl Capture {
     /// Captures a database that a running application has just created. It waits for neither the server nor a lock.
     /// If the stream holds a database that did not leave this name during the run, capture stops, and confirms nothing.
     /// # Errors
-    /// The file was replicated before, so only a start can tell whether it continues its stream.
+    /// The file was replicated before, so only a start can tell whether it continues its stream. After `disk_full`,
+    /// the call can be repeated.
     pub fn start_new(url: &str, file: &Path, options: Options, setup: Setup) -> Result<Self> {
-        let abandoned = lock(&setup.abandoned).remove(file);
+        let abandoned = setup.abandoned.clone();
         let mut context = Context::new(file, options).with_setup(setup);
-        context.abandoned = abandoned;
-        succession::discard_hard_links(&context)?;
-        succession::resume(&context);
+        let folder_lock = Self::prepare_new_folder(&context, url).map_err(|error| context.naming_file(error))?;
+        context.abandoned = lock(&abandoned).remove(file);
+        Self::run(context, url, folder_lock, None)
+    }
+
+    /// Returns the folder's lock.
+    fn prepare_new_folder(context: &Context, url: &str) -> Result<Arc<dyn File>> {
+        succession::discard_hard_links(context)?;
+        succession::resume(context);
         let predecessor = context.predecessor();
         let is_bound_here =
             || bound_to(&*context.disk, &context.mirror.database).is_ok_and(|it| it.is_some_and(|it| it.url == url));
@@ -105,17 +112,17 @@ impl Capture {
                 "has appeared beside the files of a replicated database. The next start compares it with its stream";
             return Err(context.error(Code::FileReplaced, text));
         }
-        let folder_lock = context.lock().map_err(|error| context.naming_file(error))?;
+        let folder_lock = context.lock()?;
         if context.mirror.folder.exists() {
-            succession::discard_mirror(&context)?;
+            succession::discard_mirror(context)?;
         } else if let Some(predecessor) = &predecessor {
             // The worker waits for a pause in the file's writes before it records this, and reports a failure.
-            drop(succession::record(&context, predecessor, context.file_in_place(), None));
+            drop(succession::record(context, predecessor, context.file_in_place(), None));
         }
         // Otherwise a start would take it for a missing file, and bring the old rows back.
         let is_blank = predecessor.as_ref().is_some_and(|it| it.has_moved) && context.is_source_empty();
         context.is_blank.store(is_blank, Ordering::SeqCst);
-        Self::run(context, url, folder_lock, None)
+        Ok(folder_lock)
     }
 
     /// Has no effect, because capture watches those files itself.

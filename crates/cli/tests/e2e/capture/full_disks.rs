@@ -1,0 +1,53 @@
+//! Databases that the program creates on a disk with no room for their capture.
+
+use super::directories::confirm;
+use super::gate::{Gated, assert_silent, line, respond};
+use super::place::{Kind, Place};
+use super::site::{CREATE, Running, compile_faults};
+use crate::content::stock_write;
+use crate::fixture::signal;
+use rustix::process::Signal;
+use std::fs;
+use std::net::TcpStream;
+
+/// Returns with a response that waits for a new database.
+fn create_on_full_disk(place: &Place, flags: &str) -> (Gated, TcpStream) {
+    place.sql(&format!("URL data/ {flags}"), "data/app.db", CREATE).ok();
+    let (library, flag) = (compile_faults(place.path("faults.so")), place.path("full"));
+    let mut gated = Gated::of(|gate| {
+        let mut command = place.command(&format!("protect URL data/ {flags} {}", gate.join(" ")));
+        Running::ready(command.env("LD_PRELOAD", &library).env("FULL_FLAG", &flag))
+    });
+    confirm(&gated);
+    fs::write(&flag, "").expect("it is written");
+    stock_write(&place.path("data/tenant.db"), CREATE);
+    let client = respond(&gated);
+    gated.capture.wait_for("disk_full");
+    assert_silent(&client);
+    (gated, client)
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_holds_responses_until_its_disk_has_space() {
+    for flags in ["", "--files"] {
+        let place = Place::new(Kind::Folder);
+        let (gated, client) = create_on_full_disk(&place, flags);
+        place.run("db status data --check").fails(5, &["tenant.db"]);
+        fs::remove_file(place.path("full")).unwrap();
+        assert_eq!(line(&client).unwrap(), "saved\n");
+        assert_eq!(place.restored("URL/tenant.db"), "1");
+        gated.capture.stop();
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn stop_fails_while_a_new_database_has_no_space() {
+    let place = Place::new(Kind::Folder);
+    let (gated, _client) = create_on_full_disk(&place, "");
+    signal(&gated.capture.process, Signal::TERM);
+    assert!(!gated.capture.ends(1, "disk_full").contains("all changes"));
+    place.run("protect URL data/ -- true").ok();
+    assert_eq!(place.restored("URL/tenant.db"), "1");
+}

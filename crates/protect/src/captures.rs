@@ -2,13 +2,14 @@
 
 use crate::driver::{Driver, Host as _};
 use crate::error::{Error, Result};
-use crate::files::{Members, Membership, Running};
+use crate::files::{HANDOVER_SILENCE, Members, Membership, Running};
 use crate::machine::{Decision, Input, Member, Origin, TICK_MS};
 use crate::member::successors::{self, Root};
 use crate::member::{Database, Launcher, Registry};
 use crate::ownership::Ownership;
 use crate::roster::Roster;
 use crate::start::Ready;
+use crate::supervisor;
 use crate::tree::files::OsFiles;
 use crate::verdict;
 use highwater_base::Lock as _;
@@ -22,6 +23,7 @@ use std::time::{Duration, Instant};
 const FIRST_REPORT: Duration = Duration::from_secs(2);
 /// While files are pending, a new machine waits for this one to notice its start.
 const HANDOVER_POLL: Duration = Duration::from_secs(2);
+const SUCCESSOR_POLL: Duration = Duration::from_millis(500);
 /// Longer than the repetition of one lost request.
 const SLOW_CHECK: Duration = Duration::from_secs(3);
 
@@ -101,6 +103,23 @@ impl Captures {
     /// Whether a new machine has asked this run to stop.
     pub fn has_successor(&self) -> bool {
         self.files.as_ref().is_some_and(Running::has_successor)
+    }
+
+    /// After a stop for a new machine, whether that one has still not started when `timeout` is over. An outage or a
+    /// signal leaves that open, and is `false`.
+    pub fn is_successor_gone(&self, timeout: Duration) -> bool {
+        // It waits that long itself if this machine has left a mark.
+        let timeout = timeout.saturating_add(HANDOVER_SILENCE);
+        note!("waiting up to {} s for the new machine to take over", timeout.as_secs());
+        let began = Instant::now();
+        while let Some(stream) = self.stream.as_ref().filter(|_| !supervisor::is_stopping()) {
+            match (stream.is_taken_over(Duration::ZERO), began.elapsed() >= timeout) {
+                (Ok(true), _) | (Err(_), true) => break,
+                (Ok(false), true) => return true,
+                (_, false) => std::thread::sleep(SUCCESSOR_POLL),
+            }
+        }
+        false
     }
 
     pub fn view(&self) -> View {

@@ -214,7 +214,8 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     ending.errors.splice(..0, files.err());
     // The last commits may have been the first to need a claim.
     let reason = failure.or_else(|| databases.iter().find_map(|database| database.refusal()));
-    let reason = reason.or((captures.has_successor() && status.is_none()).then_some(Error::TakenOver));
+    let is_handover = reason.is_none() && captures.has_successor() && status.is_none() && !ending.is_fenced();
+    let reason = reason.or(is_handover.then_some(Error::TakenOver));
     ending.stop_reason = reason.filter(|reason| !ending.errors.contains(reason));
     captures.record_transfers();
     if ending.errors.is_empty() && ending.stop_reason.is_none() {
@@ -228,6 +229,11 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     let is_complete = has_all_files && !has_gap && ending.errors.is_empty() && ending.stop_reason.is_none();
     let sent = if is_complete { first_doubt.map_or(Sent::All, Sent::Doubted) } else { Sent::Some };
     stop_report::announce(config, captures, &databases, &commits, sent);
+    // No supervisor restarts a fenced instance, so a deploy that was cancelled would leave the site without one.
+    if is_handover && captures.is_successor_gone(config.options.timeout) {
+        let text = "the machine that asked for this stop has not taken over. Start again here";
+        ending.stop_reason = Some(Error::Other(text.to_owned()));
+    }
     if ending.is_fenced() {
         ending.last_host = captures.ownerships[0].last_record().and_then(|record| record.host);
     }

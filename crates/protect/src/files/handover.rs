@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 /// How often a writer repeats the marks of the uploads that it is sending.
 pub(super) const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(3);
 /// After this time without news, the old machine is gone or cannot finish. An outage of this machine's reads does not count.
-const SILENCE: Duration = Duration::from_secs(10);
+pub(crate) const SILENCE: Duration = Duration::from_secs(10);
 const POLL: Duration = Duration::from_millis(500);
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 

@@ -37,7 +37,7 @@ pub use stored::{
     set_retention_in,
 };
 
-pub(crate) use handover::Handover;
+pub(crate) use handover::{Handover, SILENCE as HANDOVER_SILENCE};
 pub(crate) use local::disk::Disk;
 pub(crate) use local::folder::request_repair;
 pub(crate) use opening::{Opening, Remembered};

@@ -123,6 +123,33 @@ os.remove('data/pid')
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_cancelled_deploy_lets_the_old_machine_start_again() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/mapped", "old");
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let program = "
+import mmap, os, signal, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+mapped = mmap.mmap(os.open('data/mapped', os.O_RDWR), 0)
+signal.sigwait([signal.SIGTERM])
+while not os.path.exists('cancelled'):
+    time.sleep(0.02)
+mapped[:] = b'new'
+";
+    let mut gated = run_python(&place, "--timeout-s 5", program);
+    gated.capture.wait_for("files_mapped");
+    let new = Running::spawn(&mut place.command("protect URL new/"));
+    gated.capture.wait_for("another machine is starting");
+    drop(new);
+    write(&place, "cancelled", "");
+    assert!(!gated.capture.ends(1, "has not taken over").contains("fenced"));
+    assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1\n");
+    place.run("db restore URL copy/").ok();
+    assert_eq!(read(&place, "copy/mapped").unwrap(), "new");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_writable_mapping_is_reported_and_its_writes_are_stored_afterwards() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/blocks.mdb", "old");

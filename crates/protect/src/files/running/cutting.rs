@@ -6,7 +6,7 @@ use super::host::OsHost;
 use super::last_mark::LastMark;
 use super::reader::OsReader;
 use super::shared::{Members, Shared};
-use super::{mappings, repair, upkeep};
+use super::{announcing, mappings, repair, upkeep};
 use crate::error::Result;
 use crate::files::catalog::Change;
 use crate::files::cut::{Cutter, Host as _, log_interval_ms};
@@ -92,6 +92,8 @@ pub(super) fn run(
     let cutter = new_cutter(opening, shared.clone(), members);
     let (kept, writer) = (shared.clone(), cutter.host.writer.clone());
     std::thread::Builder::new().name("collection".into()).spawn(move || upkeep::run(&kept, &writer))?;
+    let (announced, writer) = (shared.clone(), cutter.host.writer.clone());
+    std::thread::Builder::new().name("announcing".into()).spawn(move || announcing::run(&announced, &writer))?;
     let scanned = shared.clone();
     std::thread::Builder::new().name("mappings".into()).spawn(move || mappings::run(&scanned))?;
     let mut cutting = Cutting {
@@ -113,6 +115,8 @@ pub(super) fn run(
         pending_total: 0,
     };
     let result = cutting.follow().and_then(|()| cutting.close());
+    // The last mark has its own repetitions, and none may follow its end.
+    cutting.shared.announcement.locked().end();
     if result.is_err() && !cutting.shared.is_in_place() {
         cutting.cutter.undo_after_loss()?;
     }
@@ -167,7 +171,6 @@ impl Cutting {
             if self.shared.has_successor.load(SeqCst) {
                 self.hold_mark();
             }
-            self.background.announce(&mut self.cutter);
             let may_cut = barrier.is_awaited() || self.cut_at.elapsed() >= CUT_INTERVAL;
             let has_events = barrier.inbox(|inbox| !inbox.events.is_empty());
             mappings::take_scans(&mut self.cutter);
@@ -211,6 +214,7 @@ impl Cutting {
     fn step(&mut self, is_due: bool, is_closing: bool) -> Result<()> {
         repair::run(&mut self.cutter)?;
         let finished = self.background.poll(&mut self.cutter, is_closing)?;
+        self.shared.announcement.locked().update(&mut self.cutter, self.background.leases());
         if !is_due && finished.files.is_empty() {
             self.show_progress();
             return Ok(());
@@ -403,7 +407,6 @@ impl Cutting {
         self.hold_mark();
         while (self.cutter.pending.uploads().len() > 0 || self.cutter.awaits_deletions()) && !barrier.has_ended() {
             std::thread::park_timeout(COMMIT_POLL);
-            self.background.announce(&mut self.cutter);
             self.step(self.cutter.has_work(), true)?;
         }
         Ok(())

@@ -158,6 +158,8 @@ impl Host for OsHost {
     }
 
     fn append(&mut self, cut: &Cut) -> Result<()> {
+        let mut announcement = self.shared.announcement.locked();
+        announcement.precede(cut);
         let offset = self.writer.end();
         let mut folder = self.shared.folder.locked();
         folder.begin_cut(cut, offset);

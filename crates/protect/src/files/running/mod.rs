@@ -1,5 +1,6 @@
 //! The files while the program runs: starts their threads, reports their state, and stores the last changes.
 
+mod announcing;
 mod background;
 mod cutting;
 mod exceptions;
@@ -56,6 +57,7 @@ impl Running {
             pauses: opening.config.may_pause.then(Default::default),
             writers: Mutex::default(),
             has_successor: false.into(),
+            announcement: Mutex::default(),
             last_mark: OnceLock::new(),
             is_closing: false.into(),
             collecting: Mutex::default(),

@@ -52,6 +52,9 @@ pub(super) fn run(cutter: &mut Cutter<OsHost>) -> Result<()> {
     if shared.is_damaged.load(SeqCst) || writer.store.remote.stream().backend().is_some_and(|it| it.needs_repair()) {
         shared.is_damaged.store(true, SeqCst);
         let _collecting = shared.collecting.locked();
+        // A repair may store this catalog as the image of the stream's end, so nothing is appended meanwhile.
+        let mut announcement = shared.announcement.locked();
+        announcement.count_in(&mut cutter.catalog);
         let cutoff_ms = cutoff_ms(&writer, cutter.catalog.retention_ms);
         writer.persist(|| {
             publish(&shared, &writer, Collection::repair(&writer, &cutter.catalog, cutoff_ms, now_ms())?)

@@ -1,5 +1,6 @@
 //! What the threads of a run share.
 
+use super::announcing::Announcement;
 use super::last_mark::LastMark;
 use super::pause::Pauses;
 use crate::error::Error;
@@ -86,6 +87,8 @@ pub(super) struct Shared {
     pub writers: Mutex<Option<Writers>>,
     /// A new machine has asked this run to stop.
     pub has_successor: AtomicBool,
+    /// Locked after `collecting`, and before `folder`.
+    pub announcement: Mutex<Announcement>,
     pub last_mark: OnceLock<LastMark>,
     pub is_closing: AtomicBool,
     /// Held during a collection or an audit.

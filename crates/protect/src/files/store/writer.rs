@@ -135,7 +135,19 @@ impl Writer {
     }
 
     /// Repeats `attempt` until it succeeds or cannot, if the writer is [persisting](Self::persisting).
-    pub fn persist<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    pub fn persist<T>(&self, attempt: impl FnMut() -> Result<T>) -> Result<T> {
+        let result = self.outlast_failures(attempt);
+        self.count_progress();
+        result
+    }
+
+    fn count_progress(&self) {
+        if let Some(activity) = &self.activity {
+            activity.progress.fetch_add(1, SeqCst);
+        }
+    }
+
+    fn outlast_failures<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let Some(activity) = &self.activity else { return attempt() };
         let may_pass = |error: &Error| !is_final(error) && !activity.is_abandoned.load(SeqCst);
         let operation = || match attempt() {
@@ -150,7 +162,6 @@ impl Writer {
         if has_failed {
             *activity.trouble.locked() = None;
         }
-        activity.progress.fetch_add(1, SeqCst);
         result
     }
 
@@ -170,17 +181,23 @@ impl Writer {
     }
 
     pub fn append(&self, cuts: &[Cut]) -> Result<()> {
-        self.append_frames(cuts.iter().flat_map(encode_cut))
+        self.append_frames(cuts.iter().flat_map(encode_cut), || self.count_progress())
     }
 
-    fn append_frames(&self, frames: impl Iterator<Item = Vec<u8>>) -> Result<()> {
+    /// Appends a cut that stores nothing new. It is no progress, so a response or a stop that is stuck still times out.
+    pub fn repeat_marks(&self, cut: &Cut) -> Result<()> {
+        self.append_frames(encode_cut(cut), || {})
+    }
+
+    fn append_frames(&self, frames: impl Iterator<Item = Vec<u8>>, on_append: impl Fn()) -> Result<()> {
         let mut position = self.position.locked();
         let mut frames = frames.peekable();
         while let Some(mut body) = frames.next() {
             while let Some(frame) = frames.next_if(|frame| body.len() + frame.len() <= PART_BYTES) {
                 body.extend(frame);
             }
-            let send = |at: &Position| self.persist(|| append(&self.store, self.epoch.load(SeqCst), Some(at), &body));
+            let send =
+                |at: &Position| self.outlast_failures(|| append(&self.store, self.epoch.load(SeqCst), Some(at), &body));
             let mut appended = send(&position)?;
             if matches!(appended, Err(ProducerRejection::Expired { .. })) {
                 self.claim_again(&mut position)?;
@@ -190,6 +207,7 @@ impl Writer {
                 Ok(range) if range.start == position.end => {
                     *position = Position { seq: position.seq + 1, end: range.end };
                     self.count_write();
+                    on_append();
                 }
                 _ => return Err(Error::TakenOver),
             }
@@ -330,7 +348,7 @@ impl Writer {
         drop(publication);
 
         // Without this copy, the loss of one object would cost every file that is older than the window.
-        self.append_frames(std::iter::once(bytes))?;
+        self.append_frames(std::iter::once(bytes), || self.count_progress())?;
         self.as_owner(|snapshots| snapshots.retain(Offset(manifest.oldest.offset)))?;
         Ok(())
     }

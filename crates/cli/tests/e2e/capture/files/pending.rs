@@ -85,6 +85,27 @@ fn a_deploy_waits_for_the_upload_of_the_old_machine() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_deploy_waits_for_an_upload_during_a_slow_cut() {
+    let place = Place::new(Kind::Server);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/ --files --files-wait 500kB");
+    confirm(&gated);
+    place.link.holds_uploads.store(true, SeqCst);
+    compact(&place, &gated);
+    write(&place, "photo", noise(2, 400_000));
+    fs::rename(place.path("photo"), place.path("data/photo")).unwrap();
+    let mut new = Running::spawn(&mut place.command("protect URL new/"));
+    wait_for("a long wait", || {
+        assert!(!new.log().contains("highwater: capturing"), "the old machine was given up");
+        (new.log().matches("still uploading").count() == 2).then_some(())
+    });
+    place.link.holds_uploads.store(false, SeqCst);
+    new.wait_for("highwater: capturing");
+    assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_rotated_log_keeps_its_stored_part() {
     let place = Place::new(Kind::Server);
     let stored = "one\n".repeat(50_000);

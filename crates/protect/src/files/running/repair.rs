@@ -2,7 +2,7 @@
 //! the damage.
 
 use super::host::OsHost;
-use super::upkeep::{cutoff_ms, publish};
+use super::upkeep::{cutoff_ms, publish, window_if_full};
 use crate::error::Result;
 use crate::files::cut::Cutter;
 use crate::files::damage::requested_chunks;
@@ -55,8 +55,9 @@ pub(super) fn run(cutter: &mut Cutter<OsHost>) -> Result<()> {
         // A repair may store this catalog as the image of the stream's end, so nothing is appended meanwhile.
         let mut announcement = shared.announcement.locked();
         announcement.count_in(&mut cutter.catalog);
-        let cutoff_ms = cutoff_ms(&writer, cutter.catalog.retention_ms);
         writer.persist(|| {
+            let window = window_if_full(&shared).map_or(cutter.catalog.retention_ms, |window| window.0);
+            let cutoff_ms = cutoff_ms(&writer, window);
             publish(&shared, &writer, Collection::repair(&writer, &cutter.catalog, cutoff_ms, now_ms())?)
         })?;
         shared.is_damaged.store(false, SeqCst);

@@ -9,14 +9,14 @@ use crate::files::format::Manifest;
 use crate::files::name::Name;
 use crate::files::store::collection::{self, Collection};
 use crate::files::store::reader::{Store, is_damage};
-use crate::files::store::writer::Writer;
+use crate::files::store::writer::{self, Writer};
 use crate::files::system::now_ms;
 use crate::names::stream_url;
 use crate::ownership::record_at;
 use crate::record;
 use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
-use highwater_sqlite::capture::{Condition, Options, forget_access};
+use highwater_sqlite::capture::{Condition, Options, Retention, forget_access};
 use std::collections::HashSet;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
@@ -130,16 +130,25 @@ fn collect_if_due(
     known: &mut Option<History>,
     damaged_at_ms: Option<u64>,
 ) -> Result<()> {
-    let Some(window) = shared.summary.locked().as_ref().map(|summary| summary.retention_ms) else { return Ok(()) };
+    let chosen = window_if_full(shared).map(|window| window.0);
+    let recorded = || shared.summary.locked().as_ref().map(|summary| summary.retention_ms);
+    let Some(window) = chosen.or_else(recorded) else { return Ok(()) };
     let current = known.take().filter(|it| it.first_cut_ms.is_some() || it.end == writer.end());
     let history = current.map_or_else(|| History::read(writer), Ok)?;
     let first_cut_ms = history.first_cut_ms.map(|cut_ms| cut_ms.max(damaged_at_ms.unwrap_or(0)));
-    if !collection::is_due(&history.manifest, writer.end(), first_cut_ms, window, earliest_ms(writer)) {
+    let frees_room = chosen.is_some() && first_cut_ms.is_some_and(|cut_ms| cut_ms < cutoff_ms(writer, window));
+    if !frees_room && !collection::is_due(&history.manifest, writer.end(), first_cut_ms, window, earliest_ms(writer)) {
         *known = Some(history);
         return Ok(());
     }
     let _collecting = shared.collecting.locked();
     publish(shared, writer, Collection::prepare(writer, cutoff_ms(writer, window), now_ms())?)
+}
+
+/// The window of this run, while the stream is full. No cut ends then, not even the one that would record a shorter one.
+pub(super) fn window_if_full(shared: &Shared) -> Option<Retention> {
+    let is_full = shared.barrier.activity.trouble.locked().as_ref().is_some_and(writer::is_full);
+    shared.barrier.retention.locked().filter(|_| is_full)
 }
 
 /// When the retention window begins.

@@ -1,7 +1,7 @@
 //! Takes the catalog's snapshot, and deletes the history and the chunks that are outside the retention window.
 
 use super::reader::{Replay, Store, is_damage};
-use super::writer::{Lease, Writer};
+use super::writer::{Lease, Writer, is_full};
 use crate::error::Result;
 use crate::files::catalog::Catalog;
 use crate::files::format::{Image, Manifest, encode_image};
@@ -10,6 +10,7 @@ use highwater_base::planted::{Bug, active};
 use highwater_client::snapshot::ChunkId;
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// A start replays the cuts after the latest image. They may take this much for each chunk of that.
 const REPLAY_BYTES: u64 = 4 << 20;
@@ -67,19 +68,8 @@ pub(crate) struct Folded {
 impl Folded {
     pub fn new(writer: &Writer, image: &Image, cutoff_ms: u64) -> Result<Self> {
         let lease = writer.lease();
-        let mut replay = writer.store.replay(image)?;
-        let first_kept = loop {
-            match replay.next_cut()? {
-                Some(cut) if cut.stored_ms < cutoff_ms => replay.apply(&cut),
-                other => break other,
-            }
-        };
-        let oldest = store_image(writer, &lease, &replay.catalog, replay.offset)?;
-        let mut needed = HashSet::from_iter(replay.catalog.chunk_ids());
-        if let Some(cut) = first_kept {
-            needed.extend(cut.chunk_ids());
-            replay.apply(&cut);
-        }
+        let store = |replay: &Replay| store_image(writer, &lease, &replay.catalog, replay.offset);
+        let (oldest, replay, needed) = skip_expired(writer, image, cutoff_ms, store)?;
         Ok(Self { oldest, needed, replay, lease })
     }
 
@@ -97,7 +87,28 @@ impl Folded {
 impl Collection {
     /// Keeps every state that the directory has had since `cutoff_ms`, or fails.
     pub fn prepare(writer: &Writer, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
-        Folded::new(writer, &writer.store.manifest()?.oldest, cutoff_ms)?.finish(writer, now_ms)
+        let fold = || Folded::new(writer, &writer.store.manifest()?.oldest, cutoff_ms)?.finish(writer, now_ms);
+        let prepared = fold().or_else(|error| {
+            if !is_full(&error) {
+                return Err(error);
+            }
+            // The images are chunks too, so a full stream could never lose its old ones.
+            writer.is_room_reserved.store(true, SeqCst);
+            Self::without_images(writer, cutoff_ms, now_ms)?.publish(writer)?;
+            fold()
+        });
+        writer.is_room_reserved.store(prepared.as_ref().is_err_and(is_full), SeqCst);
+        prepared
+    }
+
+    /// Drops only the chunks that no state since `cutoff_ms` needs. It stores none, and keeps the images and the cuts.
+    fn without_images(writer: &Writer, cutoff_ms: u64, now_ms: u64) -> Result<Self> {
+        let manifest = Manifest { published_ms: now_ms, ..writer.store.manifest()? };
+        let ((), mut replay, mut needed) = skip_expired(writer, &manifest.oldest, cutoff_ms, |_| Ok(()))?;
+        add_later_cuts(writer, &mut replay, &mut needed)?;
+        // A publication lists only the chunks that the writer knows to be stored.
+        needed.extend(manifest.oldest.chunks.iter().chain(&manifest.latest.chunks));
+        Ok(Self { manifest, lost: audit(writer, &needed)?, needed, replay: Some(replay), _images: writer.lease() })
     }
 
     /// Makes `catalog` readable again, and keeps the history that is still intact for the rest of its window.
@@ -151,6 +162,30 @@ impl Collection {
         }
         Ok(())
     }
+}
+
+/// Replays the cuts before `cutoff_ms`, and calls `fold` with the state that they lead to. Returns its result, the
+/// replay, and the chunks of the states from there up to the replay's.
+fn skip_expired<T>(
+    writer: &Writer,
+    image: &Image,
+    cutoff_ms: u64,
+    fold: impl FnOnce(&Replay) -> Result<T>,
+) -> Result<(T, Replay, HashSet<ChunkId>)> {
+    let mut replay = writer.store.replay(image)?;
+    let first_kept = loop {
+        match replay.next_cut()? {
+            Some(cut) if cut.stored_ms < cutoff_ms => replay.apply(&cut),
+            other => break other,
+        }
+    };
+    let folded = fold(&replay)?;
+    let mut needed = HashSet::from_iter(replay.catalog.chunk_ids());
+    if let Some(cut) = first_kept {
+        needed.extend(cut.chunk_ids());
+        replay.apply(&cut);
+    }
+    Ok((folded, replay, needed))
 }
 
 /// Adds the chunks of an image, and of every state from there on.

@@ -8,11 +8,12 @@ use crate::files::entry::{Chunk, Hash, hash};
 use crate::files::format::{Frame, Manifest, PART_BYTES, encode_cut};
 use highwater_base::planted::{Bug, active};
 use highwater_base::{Digest, Lock as _, Offset};
+use highwater_client::backend::answer;
 use highwater_client::code::{Code, Coded as _};
 use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{Answer, Append, Key, Outcome, ProducerRejection, Rejection, Written};
 use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID};
-use highwater_sqlite::capture::{CatalogStream, Deadline, Options};
+use highwater_sqlite::capture::{CatalogStream, Condition, Deadline, Options};
 use std::collections::{HashMap, HashSet};
 use std::ops::Range;
 use std::sync::atomic::Ordering::SeqCst;
@@ -24,6 +25,8 @@ use std::time::Duration;
 const CLAIMS_MAX: usize = 8;
 /// While the program runs, a failure is reported after this time.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
+/// A server's error code for a chunk beyond its limit.
+pub(crate) const CHUNK_LIMIT_CODE: &str = "STAGED_PARTS_LIMIT";
 
 /// Keeps chunks from being collected before the catalog names them.
 #[derive(Default)]
@@ -69,6 +72,8 @@ pub(crate) struct Writer {
     ids: Mutex<HashMap<Hash, ChunkId>>,
     /// These are listed, but cannot be read. The next publication drops them, so that no later run relies on them.
     pub corrupt: Mutex<HashSet<ChunkId>>,
+    /// The stream is full, and the room that it gains is for a collection's images.
+    pub is_room_reserved: AtomicBool,
     leases: Mutex<Vec<Weak<Lease>>>,
     /// Without it, a request fails after the options' timeout.
     activity: Option<Arc<Activity>>,
@@ -77,6 +82,17 @@ pub(crate) struct Writer {
 /// Whether no retry can succeed.
 pub(crate) fn is_final(error: &Error) -> bool {
     matches!(error.kind(), Code::Fenced | Code::Recreated | Code::NotFound)
+}
+
+/// Whether a server has refused a chunk, because the stream has as many as it may.
+pub(crate) fn is_full(error: &Error) -> bool {
+    error.kind() == Code::FilesBehind
+}
+
+fn full() -> Error {
+    let text = "the server holds as many chunks of files as it allows, so changes wait until older versions expire. To \
+        go on sooner, start with a shorter --retention. Use --exclude for files that change all the time, such as caches";
+    Error::Capture(Condition::coded(Code::FilesBehind, text))
 }
 
 impl Writer {
@@ -97,6 +113,7 @@ impl Writer {
                         stored: Mutex::default(),
                         ids: Mutex::default(),
                         corrupt: Mutex::default(),
+                        is_room_reserved: AtomicBool::new(false),
                         leases: Mutex::default(),
                         activity: None,
                     });
@@ -259,6 +276,7 @@ impl Writer {
         let exceeded =
             self.persist(|| match self.store.remote.stream().backend().and_then(|it| it.body_bytes_max()) {
                 _ if is_stored => Ok(None),
+                _ if self.is_room_reserved.load(SeqCst) => Err(full()),
                 Some(bytes_max) if body.len() as u64 > bytes_max => Ok(Some(bytes_max)),
                 _ => self.put_once(id, body).map(|()| None),
             })?;
@@ -275,16 +293,31 @@ impl Writer {
         Ok(vec![Chunk { id, hash: contents, bytes: bytes.len() as u32 }])
     }
 
-    /// Stores bytes as they are. `id` is their hash.
+    /// Stores bytes as they are. `id` is their hash. It fails if the stream [is full](is_full), because its caller may be
+    /// the collection that would make room.
     pub fn put(&self, lease: &Lease, id: ChunkId, bytes: &[u8]) -> Result<()> {
         let is_stored = self.keep(lease, id);
-        self.persist(|| if is_stored { Ok(()) } else { self.put_once(id, bytes) })
+        self.outlast_failures(|| match if is_stored { Ok(()) } else { self.put_once(id, bytes) } {
+            Err(error) if is_full(&error) => Ok(Err(error)),
+            result => result.map(Ok),
+        })??;
+        // A repair repeats this for as long as the stream is full, and a stop must still time out.
+        if !self.is_room_reserved.load(SeqCst) {
+            self.count_progress();
+        }
+        Ok(())
     }
 
     fn put_once(&self, id: ChunkId, bytes: &[u8]) -> Result<()> {
         let _no_publication = self.publication.read().unwrap_or_else(PoisonError::into_inner);
         self.resolve_doubt()?;
-        self.as_owner(|snapshots| snapshots.put_chunk(id, bytes))?;
+        let has_room = self.as_owner(|snapshots| match snapshots.put_chunk(id, bytes) {
+            refused if refused.code == CHUNK_LIMIT_CODE => answer(Outcome::Done(false), String::new()),
+            put => put.map(|()| true),
+        })?;
+        if !has_room {
+            return Err(full());
+        }
         self.corrupt.locked().remove(&id);
         self.stored.locked().insert(id);
         self.count_write();
@@ -348,7 +381,7 @@ impl Writer {
         drop(publication);
 
         // Without this copy, the loss of one object would cost every file that is older than the window.
-        self.append_frames(std::iter::once(bytes), || self.count_progress())?;
+        self.append_frames(std::iter::once(bytes), || {})?;
         self.as_owner(|snapshots| snapshots.retain(Offset(manifest.oldest.offset)))?;
         Ok(())
     }

@@ -10,7 +10,7 @@ use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::writer::{Lease, Writer};
 use highwater_base::planted::{Bug, plant};
 use highwater_bucket::Standalone;
-use highwater_client::backend::Transport;
+use highwater_client::backend::{Backend, Transport};
 use highwater_objects::memory::{Conditions, MemoryStore};
 use highwater_sqlite::capture::{CatalogStream, Options};
 use std::collections::BTreeMap;
@@ -21,16 +21,23 @@ const SEEDS: u64 = 25;
 const STEPS: u64 = 60;
 const WINDOW_MS: u64 = 5;
 
-fn new_bucket(seed: u64) -> Arc<MemoryStore> {
+pub(super) fn new_bucket(seed: u64) -> Arc<MemoryStore> {
     Arc::new(MemoryStore::new(seed, Conditions::Enforced))
 }
 
 /// Another process. Its requests go to the bucket, so the URL is never used.
 fn open(bucket: &Arc<MemoryStore>) -> Result<Store> {
+    open_over(backend(bucket))
+}
+
+pub(super) fn backend(bucket: &Arc<MemoryStore>) -> Arc<dyn Backend> {
+    Standalone::new(bucket.clone(), "app", bucket.draw()).backend()
+}
+
+pub(super) fn open_over(backend: Arc<dyn Backend>) -> Result<Store> {
     static UNUSED: LazyLock<CatalogStream> = LazyLock::new(|| {
         CatalogStream::new("http://127.0.0.1:1/v1/stream/unused", &Options::default()).expect("a URL")
     });
-    let backend = Standalone::new(bucket.clone(), "app", bucket.draw()).backend();
     let remote = UNUSED.over(UNUSED.stream().clone().with_backend(backend, Transport::bucket(Duration::ZERO)));
     Ok(Store::new(remote.clone(), remote.create()?.incarnation))
 }
@@ -54,12 +61,12 @@ fn entry(content: Content) -> Entry {
     Entry { attributes: Attributes { mode: 0o700, ..Attributes::default() }, content }
 }
 
-fn put(file: u64, chunk: Chunk, time_ms: u64) -> Cut {
+pub(super) fn put(file: u64, chunk: Chunk, time_ms: u64) -> Cut {
     let changes = vec![Change::Put(name(file.to_string()), entry(Content::Chunks([chunk].into())))];
     Cut { since_ms: time_ms, time_ms, stored_ms: time_ms, changes }
 }
 
-fn count_chunks(bucket: &MemoryStore) -> usize {
+pub(super) fn count_chunks(bucket: &MemoryStore) -> usize {
     bucket.contents().keys().filter(|name| name.contains("/chunk/")).count()
 }
 

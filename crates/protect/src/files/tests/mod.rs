@@ -2,6 +2,7 @@
 
 mod collection;
 mod formats;
+mod full_stream;
 mod program;
 mod world;
 

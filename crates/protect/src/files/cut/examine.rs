@@ -314,6 +314,9 @@ impl<H: Host> Cutter<H> {
                 self.deletions.extend_run(self.draft.since_ms);
                 self.deletions.files.insert(name.clone(), self.draft.at);
             }
+            if !self.catalog.has(&name) && !name.belongs_to(|it| self.databases.contains(it)) {
+                self.draft.vanished.insert(name.clone());
+            }
             self.draft.discard(&name);
             self.pending.remove(&name);
             self.draft.marked.insert(name);

@@ -41,6 +41,8 @@ pub(crate) trait Host {
     /// Lets the replicators send these.
     fn release(&mut self, commits: &Self::Commits);
     fn is_replicated(&self, commits: &Self::Commits) -> bool;
+    /// Whether the program has made a commit after these. `true` if in doubt.
+    fn has_later_commit(&mut self, commits: &Self::Commits) -> bool;
 
     /// `None` if it is gone, or is nothing that the catalog holds.
     fn stat(&mut self, name: &Name) -> io::Result<Option<Stat>>;

@@ -34,6 +34,7 @@ pub(super) struct Instant<C> {
 struct Pass {
     /// Only pending files had changed.
     is_quiet: bool,
+    is_paused: bool,
     has_new_members: bool,
     /// It calls for another note, unless the cut has taken this many.
     notes_max: u64,
@@ -52,6 +53,7 @@ impl<H: Host> Cutter<H> {
             self.host.reader().resume();
             let (note, time_ms) = (self.host.note(), self.host.reader().now_ms());
             notes += 1;
+            self.draft.vanished.clear();
             let mut first_pass = None;
             loop {
                 let pass = self.run_pass(first_pass.is_none().then_some(&note))?;
@@ -66,6 +68,9 @@ impl<H: Host> Cutter<H> {
                 self.host.inbox(|inbox| inbox.events.has_new_members |= pass.has_new_members);
                 let is_late = self.host.reader().now_ms().abs_diff(began_ms) >= wait_ms;
                 let may_end = pass.is_quiet || (passes >= QUIET_PASSES && self.try_to_end(is_late));
+                if may_end && !active(Bug::FilesCutOnce) {
+                    self.mark_vanished(&note, pass.is_paused);
+                }
                 if may_end || active(Bug::FilesCutOnce) {
                     return Ok(Instant { note, noted_pass, time_ms, stored_pass });
                 }
@@ -104,7 +109,25 @@ impl<H: Host> Cutter<H> {
         } else {
             LENIENT_NOTES
         };
-        Ok(Pass { is_quiet, has_new_members: events.has_new_members, notes_max })
+        Ok(Pass { is_quiet, is_paused, has_new_members: events.has_new_members, notes_max })
+    }
+
+    /// A cut that has run out of notes may send a commit that names a file which is gone, and was never stored. The
+    /// commit that drops that name would then follow the note. Until it is replicated, the state is not whole.
+    fn mark_vanished(&mut self, note: &Note<H::Commits>, is_paused: bool) {
+        let mut vanished = std::mem::take(&mut self.draft.vanished);
+        vanished.retain(|name| !self.known.paths().contains_key(name) && !self.pending.contains(name));
+        if vanished.is_empty() || self.host.is_replicated(&note.commits) {
+            return;
+        }
+        // A stopped program may hold a lock that the look at its commits waits for.
+        if !is_paused && !self.host.has_later_commit(&note.commits) {
+            return;
+        }
+        for name in vanished {
+            self.deletions.files.insert(name.clone(), self.draft.at);
+            self.pending.unsettled.insert(name);
+        }
     }
 
     /// Returns whether the cut ends although its last pass had events. Without an instant, its state is not whole.

@@ -60,6 +60,8 @@ pub(super) struct Draft<P> {
     pub renamed: BTreeMap<u64, (Name, Stamp, bool)>,
     /// The current pass has found a path gone.
     pub has_missed: bool,
+    /// The paths that were found gone since the last note, and that were never stored.
+    pub vanished: BTreeSet<Name>,
     /// How long it has waited for files that are empty, and for those that grow.
     pub emptied_ms: u64,
     pub followed_ms: u64,
@@ -88,6 +90,7 @@ impl<P> Default for Draft<P> {
             moved: BTreeMap::new(),
             renamed: BTreeMap::new(),
             has_missed: false,
+            vanished: BTreeSet::new(),
             emptied_ms: 0,
             followed_ms: 0,
             torn: BTreeMap::new(),

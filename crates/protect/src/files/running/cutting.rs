@@ -133,7 +133,7 @@ fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Member
     }
     let writer = shared.barrier.writer.get().expect("the catalog is claimed").clone();
     let reader = OsReader::new(&shared, &writer);
-    let host = OsHost { shared, members, writer, reader, config: config.clone() };
+    let host = OsHost { shared, members, writer, reader, config: config.clone(), departed: Vec::new() };
     let mut cutter = Cutter::new(host, catalog, reconciled.known, config.wait_bytes.unwrap_or(u64::MAX));
     if let Some(wait_bytes) = config.wait_bytes {
         let bytes: u64 = reconciled.unstored.iter().map(|(_, stat)| stat.stamp.bytes).sum();

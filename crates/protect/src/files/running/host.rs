@@ -31,6 +31,8 @@ pub(super) struct OsHost {
     /// That of the current cut.
     pub reader: OsReader,
     pub config: FilesConfig,
+    /// The databases that have left, and that no note of a cut has named yet.
+    pub departed: Vec<Name>,
 }
 
 impl OsHost {
@@ -82,13 +84,9 @@ impl Host for OsHost {
         let captured = all.iter().filter(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
         databases.extend(captured.filter_map(|it| name_of(&it.name.file)));
         let commits = awake.iter().map(|it| (it.clone(), it.capture.logged_commit())).collect();
-        Note {
-            databases,
-            departed: departed.iter().filter_map(|it| name_of(it)).collect(),
-            commits,
-            is_complete,
-            is_failing,
-        }
+        let mut departed = Vec::from_iter(departed.iter().filter_map(|it| name_of(it)));
+        departed.append(&mut self.departed);
+        Note { databases, departed, commits, is_complete, is_failing }
     }
 
     fn release(&mut self, commits: &Self::Commits) {
@@ -101,6 +99,16 @@ impl Host for OsHost {
         // The stream of a database that has left gets no further commit.
         let has_left = |database| !self.members.all().iter().any(|it| Arc::ptr_eq(it, database));
         commits.iter().all(|(database, commit)| database.capture.acknowledged_commit() >= *commit || has_left(database))
+    }
+
+    fn has_later_commit(&mut self, commits: &Self::Commits) -> bool {
+        let later = self.note();
+        self.departed = later.departed;
+        let is_new = |(database, commit): &(Arc<Database>, u64)| {
+            let noted = commits.iter().find(|(other, _)| Arc::ptr_eq(other, database));
+            *commit > noted.map_or_else(|| database.capture.acknowledged_commit(), |(_, noted)| *noted)
+        };
+        !later.is_complete || later.commits.iter().any(is_new)
     }
 
     fn stat(&mut self, name: &Name) -> io::Result<Option<Stat>> {

@@ -125,6 +125,15 @@ pub(super) fn busy(task: u64, version: u64) -> Vec<Step> {
     }
 }
 
+/// The two halves of a job whose row and file last only for a moment.
+pub(super) fn brief_file(number: u64) -> [Vec<Step>; 2] {
+    let file = name(format!("job-{number}"));
+    [
+        vec![Step::Write(file.clone(), number, SMALL_BYTES), Step::AddRow(file.clone())],
+        vec![Step::DeleteRow(file.clone()), Step::Unlink(file)],
+    ]
+}
+
 /// Writes data to a file that only has the name of a log.
 fn false_log(number: u64, choice: u64) -> Vec<Step> {
     let file = name(format!("{number}.log"));

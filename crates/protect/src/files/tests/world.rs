@@ -27,6 +27,8 @@ const REQUESTS_MAX: u64 = 200;
 const TICK_MS: u64 = 4;
 const BUSY_MS: u64 = 12_000;
 const BUSY_STEP_MS: u64 = 20;
+/// More than one cut takes notes.
+const BRIEF_FILES: u64 = 140;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Violation {
@@ -66,6 +68,7 @@ struct Setting {
     /// How often the program may run during one request to the store.
     link_steps: u64,
     busy_task: Option<u64>,
+    has_brief_files: bool,
 }
 
 impl Setting {
@@ -75,6 +78,7 @@ impl Setting {
             is_disk_full: random.below(5) == 0,
             link_steps: if random.below(3) == 0 { 20 } else { 5 },
             busy_task: (random.below(2) == 0).then(|| random.next_u64()),
+            has_brief_files: random.below(10) == 0,
         }
     }
 }
@@ -106,6 +110,8 @@ struct World {
     is_suspended: bool,
     /// Until then, a task of the program writes between any two calls.
     busy_until_ms: u64,
+    /// So many of the next notes fall within the life of a file and its row.
+    brief_files: u64,
     held: Vec<Response>,
     confirmed: Vec<Promise>,
     points: u64,
@@ -138,6 +144,7 @@ impl World {
             setting: Setting::draw(SplitMix::new(!seed)),
             is_suspended: false,
             busy_until_ms: 0,
+            brief_files: 0,
             held: Vec::new(),
             confirmed: Vec::new(),
             points: 0,
@@ -329,6 +336,12 @@ pub(super) fn simulate(seed: u64) -> Result<u64, BTreeSet<Violation>> {
     cutter.host.busy_until_ms = cutter.host.setting.busy_task.map_or(0, |_| cutter.host.now_ms + BUSY_MS);
     run(&mut cutter, CUTS - CUTS / 8);
     cutter.host.busy_until_ms = 0;
+    if cutter.host.setting.has_brief_files {
+        cutter.host.brief_files = BRIEF_FILES;
+        cutter.host.perform(Step::Write(name("jobs"), 0, SMALL_BYTES));
+        run(&mut cutter, 3);
+        cutter.host.brief_files = 0;
+    }
 
     cutter.host.pace = 0;
     (0..10).for_each(|_| cutter.host.sleep(1));

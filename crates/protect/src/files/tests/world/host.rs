@@ -7,7 +7,7 @@ use crate::files::cut::{Host, Inbox, Lag, Note, Pending, Piece, Reader};
 use crate::files::entry::{Chunk, Content, Hash, Pinned, Stat};
 use crate::files::name::Name;
 use crate::files::summary::Summary;
-use crate::files::tests::program::{NAMED_LOG, PAGE_BYTES, WORKERS};
+use crate::files::tests::program::{NAMED_LOG, PAGE_BYTES, WORKERS, brief_file};
 use std::cell::RefCell;
 use std::io;
 use std::ops::Range;
@@ -129,16 +129,32 @@ impl Host for World {
     fn note(&mut self) -> Note<usize> {
         self.require(!self.is_suspended, Violation::LeftStopped);
         self.advance();
+        self.brief_files = self.brief_files.saturating_sub(1);
+        let [before, after] = if self.brief_files > 0 { brief_file(self.brief_files) } else { Default::default() };
+        before.into_iter().for_each(|step| self.perform(step));
         let (databases, departed) = (self.databases.clone(), std::mem::take(&mut self.departed));
-        Note { databases, departed, commits: self.commits.len() - 1, is_complete: true, is_failing: false }
+        let commits = self.commits.len() - 1;
+        after.into_iter().for_each(|step| self.perform(step));
+        Note { databases, departed, commits, is_complete: true, is_failing: false }
     }
 
     fn release(&mut self, commit: &usize) {
         self.ceiling = self.ceiling.max(*commit);
+        // The next job's file keeps the later commits from being sent with these.
+        if self.brief_files > 0 {
+            self.sent = self.ceiling;
+            self.check_crash_point();
+        }
     }
 
     fn is_replicated(&self, commit: &usize) -> bool {
         self.sent >= *commit
+    }
+
+    fn has_later_commit(&mut self, commit: &usize) -> bool {
+        self.require(!self.is_suspended, Violation::LeftStopped);
+        self.advance();
+        self.commits.len() - 1 > *commit
     }
 
     fn stat(&mut self, path: &Name) -> io::Result<Option<Stat>> {

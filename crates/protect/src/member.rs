@@ -382,7 +382,8 @@ impl Host for Launcher {
         if !self.is_in_batch() {
             successors::record_all(&self.registry);
         }
-        let finish = || database.capture.finish_leaving_folder();
+        let is_urgent = || self.directory.as_ref().is_some_and(|it| successors::awaits_join(&self.registry, it));
+        let finish = || database.capture.finish_leaving_folder_unless(&is_urgent);
         if let Some(folder) = successors::record_during(&self.registry, database, finish) {
             self.leftovers.add(&database.name.file, folder);
         }

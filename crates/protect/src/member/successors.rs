@@ -2,11 +2,12 @@
 //!
 //! A start sets aside a file that has replaced a database unseen, and brings the old rows back. Members end one at a
 //! time, and each end can wait out an outage. So the record covers all of them before the first end, and during each.
+//! A file without a capture folder has no place for a record, and no end waits while such a file has yet to join.
 
-use super::{Database, Registry};
+use super::{Database, Directory, Registry};
 use crate::inventory::DirectoryRecord;
 use crate::machine::TICK_MS;
-use crate::tree::classify::{CAPTURE_SUFFIX, with_suffix};
+use crate::tree::classify::{CAPTURE_SUFFIX, is_database, with_suffix};
 use crate::tree::files::{Files as _, OsFiles};
 use highwater_base::Lock as _;
 use std::collections::BTreeMap;
@@ -44,7 +45,6 @@ pub(crate) fn record_all(registry: &Registry) {
     let moved = moved_members(registry);
     let mut departing = registry.databases.locked().clone();
     // A program that is deleting a capture folder fails if a file appears there.
-    let has_state = |file: &Path| with_suffix(file, CAPTURE_SUFFIX).join("state.json").exists();
     departing.retain(|database| database.is_departing() && has_state(&database.name.file));
     let moves = BTreeMap::from_iter(moved.iter().map(|(new, member)| (&*member.name.file, &**new)));
     // A rotated file is recorded under its new name first. After a kill in between, a start would otherwise keep the
@@ -55,6 +55,22 @@ pub(crate) fn record_all(registry: &Registry) {
         record_old_names(registry, database, &moved);
         database.capture.record_successor();
     }
+}
+
+fn has_state(file: &Path) -> bool {
+    with_suffix(file, CAPTURE_SUFFIX).join("state.json").exists()
+}
+
+/// Whether the program has renamed a member, or has replaced one together with its folder, and only the join of that
+/// file can record it. Until then, a start after a kill would restore the old name, or refuse the new file.
+pub(crate) fn awaits_join(registry: &Registry, directory: &Directory) -> bool {
+    let members = registry.databases.locked().clone();
+    let is_new_name = |new: &PathBuf| directory.covers(new) && !members.iter().any(|it| it.name.file == *new);
+    let has_unrecorded_successor = |it: &Arc<Database>| {
+        !has_state(&it.name.file) && is_database(&OsFiles::default(), &it.name.file) && it.is_departing()
+    };
+    registry.root.get().is_some_and(Root::is_in_place)
+        && (moved_members(registry).keys().any(is_new_name) || members.iter().any(has_unrecorded_successor))
 }
 
 /// Runs `end`, which ends the capture of `database`, and records what the program replaces meanwhile.

@@ -146,3 +146,41 @@ fn successor_outlasts_a_start_that_cannot_log_it() {
     assert_eq!(place.sql("URL data/", SECOND, ROWS).ok(), "7\n");
     assert_eq!(place.restored("URL/b/log.db"), "7");
 }
+
+/// Changes the directory in an outage, and kills `protect` once it has begun to capture `file`.
+fn kill_after_join(flags: &str, file: &str, change: impl FnOnce(&Place)) -> Place {
+    let (mut place, mut gated) = in_an_outage(flags);
+    change(&place);
+    gated.capture.wait_for(&format!("{file} to "));
+    drop(gated);
+    place.set_down(false);
+    for folder in ["data", "elsewhere"] {
+        place.run(&format!("protect URL {folder}/ {flags} -- true")).ok();
+    }
+    place
+}
+
+/// The old database's end waited out the outage, so nothing recorded the new one, and the start refused it.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_that_is_created_again_in_an_outage_outlasts_a_kill() {
+    for flags in ["", "--files"] {
+        let place = kill_after_join(flags, FIRST, |place| {
+            fs::remove_dir_all(place.path("data/a")).unwrap();
+            create(place, FIRST, 7);
+        });
+        assert_eq!(stock(&place.path("elsewhere/a/log.db"), ROWS), "7\n", "{flags}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_in_an_outage_outlasts_a_kill() {
+    for (old, new, file) in [(FIRST, "data/a/new.db", "a/new.db"), ("data/a", "data/c", "c/log.db")] {
+        let place = kill_after_join("", file, |place| fs::rename(place.path(old), place.path(new)).unwrap());
+        for folder in ["data", "elsewhere"] {
+            assert_eq!(stock(&place.path(folder).join(file), ROWS), "1,3\n");
+            assert!(!place.path(folder).join("a/log.db").exists(), "{new}, {folder}");
+        }
+    }
+}

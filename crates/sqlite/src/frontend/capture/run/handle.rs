@@ -1,6 +1,7 @@
 //! The interface of one captured database.
 
 use super::queue::{Queue, Shared};
+use super::removal::LAST_ATTEMPT;
 use super::succession;
 use super::thread::Thread;
 use super::worker::{Exit, Worker};
@@ -489,6 +490,11 @@ impl Capture {
     /// # Errors
     /// As [`Self::finish`].
     pub fn finish_within(&self, timeout: Duration) -> Result<Finished> {
+        self.finish_unless(timeout, &|| false)
+    }
+
+    /// While `is_urgent` says so, it waits for no failing request and for no snapshot that is merely due.
+    pub(super) fn finish_unless(&self, timeout: Duration, is_urgent: &dyn Fn() -> bool) -> Result<Finished> {
         self.begin_finish();
         let captured = match self.run_to_end() {
             Some(Exit::Ended(result)) => result,
@@ -497,11 +503,11 @@ impl Capture {
         let Some(mirror) = self.shared.mirror.get() else {
             return captured.map(|()| Finished { commits: 0, lsn: 0 });
         };
-        let mut sent = self.send_pending(mirror, timeout);
+        let mut sent = self.send_pending(mirror, timeout, is_urgent);
         if captured.is_ok() && sent.is_ok() {
             sent = self.repair_bucket(mirror);
         }
-        if sent.is_ok() && (mirror.replication.has_sent() || mirror.replication.needs_repair()) {
+        if sent.is_ok() && (mirror.replication.needs_repair() || (mirror.replication.has_sent() && !is_urgent())) {
             mirror.snapshots.finish(SNAPSHOT_TIMEOUT);
         }
         // After a failure the application may go on without protection, which the server must report.
@@ -534,10 +540,11 @@ impl Capture {
         Err(self.context.error(Code::SyncedTimeout, text))
     }
 
-    fn send_pending(&self, mirror: &Mirror, timeout: Duration) -> Result<()> {
+    fn send_pending(&self, mirror: &Mirror, timeout: Duration, is_urgent: &dyn Fn() -> bool) -> Result<()> {
         let total = mirror.engine.pending_bytes();
         let mut pending = total;
         let mut progressed_at = Instant::now();
+        let is_failing = |since: Instant| since.elapsed() >= LAST_ATTEMPT && !mirror.replication.trouble().is_empty();
         while pending > 0 {
             self.await_stream(mirror.engine.last_lsn());
             mirror.require_running()?;
@@ -556,7 +563,7 @@ impl Capture {
                     with the new URL and --adopt keeps them, unless another machine has started there: it would \
                     replace that machine's writes";
                 return Err(self.context.error(Code::SyncedTimeout, text));
-            } else if progressed_at.elapsed() >= timeout {
+            } else if progressed_at.elapsed() >= timeout || (is_failing(progressed_at) && is_urgent()) {
                 let cause = cause_suffix(&mirror.replication.trouble());
                 let push = advice::on_file(&self.context, "push", &[]);
                 let text = format!("has unsent commits{cause}; {push} or the next start sends them");

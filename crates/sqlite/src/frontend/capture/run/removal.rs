@@ -16,7 +16,7 @@ use std::time::Duration;
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
 /// The outage may just have ended.
-const LAST_ATTEMPT: Duration = Duration::from_millis(500);
+pub(super) const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
 impl Capture {
     /// Whether the file has been a database during this run.
@@ -132,6 +132,12 @@ impl Capture {
     /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory.
     #[must_use]
     pub fn finish_leaving_folder(&self) -> Option<UnusedFolder> {
+        self.finish_leaving_folder_unless(&|| false)
+    }
+
+    /// Like [`Self::finish_leaving_folder`], but it does not wait out an outage while `is_urgent` says so.
+    #[must_use]
+    pub fn finish_leaving_folder_unless(&self, is_urgent: &dyn Fn() -> bool) -> Option<UnusedFolder> {
         // The file has every commit of a mirror that is rebuilt from it.
         let is_rebuilt = self.shared.has_lost_mirror() && !self.has_left();
         if is_rebuilt {
@@ -141,7 +147,7 @@ impl Capture {
         // No cut can run before this returns, and the old rows must reach their stream's history.
         self.release(u64::MAX);
         // It reports that the file is gone.
-        drop(self.finish_within(self.timeout_left()));
+        drop(self.finish_unless(self.timeout_left(), is_urgent));
         // The worker's last write of the state may have overtaken the first record.
         self.record_successor();
         let mirror = self.shared.mirror.get();

@@ -411,7 +411,7 @@ impl Host for Launcher {
             if !file.exists() {
                 self.registry.renames.note_vacancy(relative, departure.end);
                 let new = self.directory.as_ref().zip(database.capture.current_path());
-                if new.is_some_and(|(directory, path)| directory.covers(&path)) {
+                if departure.may_be_rename() && new.is_some_and(|(directory, path)| directory.covers(&path)) {
                     database.capture.set_unsent_commits_aside();
                 }
             }

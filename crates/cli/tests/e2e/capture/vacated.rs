@@ -439,3 +439,25 @@ fn new_database_after_a_start_in_an_outage_does_not_replace_a_deleted_one() {
     gated.capture.wait_for("not_empty");
     assert_eq!(place.restored("URL/staged.db"), "7");
 }
+
+/// The old name was retired, so no start or restore had the row that only its `-wal` held.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn open_database_that_is_renamed_without_its_wal_keeps_its_old_name() {
+    let place = Place::new(Kind::Folder);
+    create(&place, LIVE, 1);
+    stock_write(&place.path(LIVE), super::site::WAL_MODE);
+    let gated = place.gated("URL data/");
+    let connection = rusqlite::Connection::open(place.path(LIVE)).unwrap();
+    connection.execute_batch(&insert(2)).unwrap();
+    confirm(&gated);
+    rename(&place, LIVE, STAGED);
+    drop(connection);
+    wait_for("its capture to end", || gated.capture.log().contains("was deleted or renamed").then_some(()));
+    confirm(&gated);
+    drop(gated);
+    for folder in ["data", "elsewhere"] {
+        place.run(&format!("protect URL {folder}/ -- true")).ok();
+        assert_eq!(stock(&place.path(folder).join("app.db"), ROWS), "1,2\n", "{folder}");
+    }
+}

@@ -159,7 +159,9 @@ impl Barrier {
         if !self.move_warning.is_completed() && excluded.matches(root, new.path()) && !self.disk.ignores(&old) {
             self.move_warning.call_once(|| {
                 log!(
-                    "warning: {old} was moved to {new}, which --exclude leaves out. Each such move counts as a deletion"
+                    "warning: {old} was moved to {new}, which --exclude leaves out. Each such move counts as a deletion, \
+                     and what was stored under the old name stays in the history. If that is a secret's temporary copy, \
+                     exclude its name too"
                 );
             });
         }

@@ -22,7 +22,7 @@ fn absolute_paths(path: &Path) -> Vec<PathBuf> {
 
 fn read(pattern: &str, roots: &[PathBuf], resolve: impl Fn(&Path) -> Vec<PathBuf>) -> BTreeSet<String> {
     let mut segments = Vec::from_iter(pattern.split('/').filter(|segment| !["", "."].contains(segment)));
-    let is_untidy = segments.join("/") != pattern.trim_start_matches("./").trim_matches('/');
+    let is_untidy = without_detours(&segments).join("/") != pattern.trim_start_matches("./").trim_matches('/');
     // Whatever is in a matching folder matches too, and `cache/**` must not match `cache` itself.
     if let Some(last @ &mut ANY_FOLDERS) = segments.last_mut() {
         *last = "*";
@@ -33,7 +33,19 @@ fn read(pattern: &str, roots: &[PathBuf], resolve: impl Fn(&Path) -> Vec<PathBuf
     let starts = Vec::from_iter(own_paths.map(|count| count - usize::from(segments[count - 1] == ANY_FOLDERS)));
     let as_typed = (segments.contains(&ANY_FOLDERS) || (is_untidy && starts.is_empty())).then_some(0);
     let slash = if pattern.ends_with('/') { "/" } else { "" };
-    starts.into_iter().chain(as_typed).map(|start| segments[start..].join("/") + slash).collect()
+    starts.into_iter().chain(as_typed).map(|start| without_detours(&segments[start..]).join("/") + slash).collect()
+}
+
+/// Removes each `..` together with the name before it.
+fn without_detours<'a>(segments: &[&'a str]) -> Vec<&'a str> {
+    let mut direct = Vec::new();
+    for &segment in segments {
+        let is_detour = segment == ".." && direct.pop_if(|last| !["..", ANY_FOLDERS].contains(last)).is_some();
+        if !is_detour {
+            direct.push(segment);
+        }
+    }
+    direct
 }
 
 /// Whether these first segments of a pattern are the directory's own path.
@@ -101,7 +113,10 @@ mod tests {
         assert_eq!(readings("data/cache/**"), ["cache/*"]);
         assert_eq!(readings("data/*/"), ["*/"]);
         assert_eq!(readings("sub/./.env"), ["sub/.env"]);
+        assert_eq!(readings("sub/../.env"), [".env"]);
+        assert_eq!(readings("data/a/b/../../.env"), [".env"]);
         for pattern in [
+            "../.env",
             "",
             "/",
             ".env",

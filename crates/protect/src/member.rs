@@ -18,8 +18,8 @@ use crate::tree::files::OsFiles;
 use crate::words::warn_of_default_window;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Capture, Condition, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference, key_flag,
-    quoted,
+    Capture, Condition, Departure, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference,
+    key_flag, quoted,
 };
 use highwater_sqlite::engine::Layout;
 use std::collections::{BTreeMap, BTreeSet};
@@ -382,7 +382,8 @@ impl Host for Launcher {
         if !self.is_in_batch() {
             successors::record_all(&self.registry);
         }
-        let is_urgent = || self.directory.as_ref().is_some_and(|it| successors::awaits_join(&self.registry, it));
+        let is_urgent =
+            || self.directory.as_ref().is_some_and(|it| successors::awaits_join(&self.registry, it, database));
         let finish = || database.capture.finish_leaving_folder_unless(&is_urgent);
         if let Some(folder) = successors::record_during(&self.registry, database, finish) {
             self.leftovers.add(&database.name.file, folder);
@@ -397,6 +398,14 @@ impl Host for Launcher {
         {
             self.registry.rotations.note_move(&database.name.relative, &new.relative);
         }
+        let departure = database.capture.departure().filter(|_| database.name.is_in_directory());
+        if !database.name.file.exists()
+            && departure.as_ref().is_some_and(Departure::may_be_rename)
+            && let Some((directory, path)) = self.directory.as_ref().zip(database.capture.current_path())
+            && directory.covers(&path)
+        {
+            database.capture.set_unsent_commits_aside();
+        }
         // A file that cannot be examined was not deleted.
         let is_gone =
             database.name.file.symlink_metadata().err().is_none_or(|error| crate::tree::classify::is_gone(&error));
@@ -405,15 +414,9 @@ impl Host for Launcher {
             return Ok(true);
         }
         let Named { url, file, relative, .. } = &database.name;
-        if database.name.is_in_directory()
-            && let Some(departure) = database.capture.departure()
-        {
+        if let Some(departure) = departure {
             if !file.exists() {
                 self.registry.renames.note_vacancy(relative, departure.end);
-                let new = self.directory.as_ref().zip(database.capture.current_path());
-                if departure.may_be_rename() && new.is_some_and(|(directory, path)| directory.covers(&path)) {
-                    database.capture.set_unsent_commits_aside();
-                }
             }
             self.registry.renames.note_departure(relative, departure);
         }

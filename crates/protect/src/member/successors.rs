@@ -2,7 +2,8 @@
 //!
 //! A start sets aside a file that has replaced a database unseen, and brings the old rows back. Members end one at a
 //! time, and each end can wait out an outage. So the record covers all of them before the first end, and during each.
-//! A file without a capture folder has no place for a record, and no end waits while such a file has yet to join.
+//! A file without a capture folder has no place for a record, and so the end of the member that it follows
+//! does not wait.
 
 use super::{Database, Directory, Registry};
 use crate::inventory::DirectoryRecord;
@@ -61,16 +62,21 @@ fn has_state(file: &Path) -> bool {
     with_suffix(file, CAPTURE_SUFFIX).join("state.json").exists()
 }
 
-/// Whether the program has renamed a member, or has replaced one together with its folder, and only the join of that
-/// file can record it. Until then, a start after a kill would restore the old name, or refuse the new file.
-pub(crate) fn awaits_join(registry: &Registry, directory: &Directory) -> bool {
-    let members = registry.databases.locked().clone();
-    let is_new_name = |new: &PathBuf| directory.covers(new) && !members.iter().any(|it| it.name.file == *new);
-    let has_unrecorded_successor = |it: &Arc<Database>| {
-        !has_state(&it.name.file) && is_database(&OsFiles::default(), &it.name.file) && it.is_departing()
+/// Whether the program has renamed this member, or has replaced it together with its folder. Only the join of that file
+/// records it, and until then a start after a kill would restore the old name, or refuse the new file.
+pub(crate) fn awaits_join(registry: &Registry, directory: &Directory, member: &Database) -> bool {
+    let file = &member.name.file;
+    let is_member = |path: &Path| registry.databases.locked().iter().any(|it| it.name.file == path);
+    // The file has the unsent commits, unless it has left its `-wal` behind.
+    let is_renamed = member.capture.departure().is_some_and(|departure| departure.may_be_rename())
+        && member.capture.current_path().is_some_and(|new| directory.covers(&new) && !is_member(&new));
+    let has_new_folder = || {
+        member.capture.current_path().is_none()
+            && member.is_departing()
+            && !has_state(file)
+            && is_database(&OsFiles::default(), file)
     };
-    registry.root.get().is_some_and(Root::is_in_place)
-        && (moved_members(registry).keys().any(is_new_name) || members.iter().any(has_unrecorded_successor))
+    registry.root.get().is_some_and(Root::is_in_place) && (is_renamed || has_new_folder())
 }
 
 /// Runs `end`, which ends the capture of `database`, and records what the program replaces meanwhile.
@@ -114,6 +120,7 @@ fn record_old_names(registry: &Registry, replaced: &Database, moved: &Moved) {
     old_names.remove(&replaced.name.relative);
     if let Some(member) = moved.get(file)
         && let Some(departure) = member.capture.departure()
+        && departure.may_be_rename()
     {
         old_names.insert(member.name.relative.clone(), departure.end);
     }

@@ -176,11 +176,29 @@ fn folder_that_is_created_again_in_an_outage_outlasts_a_kill() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rename_in_an_outage_outlasts_a_kill() {
-    for (old, new, file) in [(FIRST, "data/a/new.db", "a/new.db"), ("data/a", "data/c", "c/log.db")] {
+    let (of_file, of_folder) = ((FIRST, "data/a/new.db", "a/new.db"), ("data/a", "data/c", "c/log.db"));
+    for (old, new, file) in [of_file, of_folder] {
         let place = kill_after_join("", file, |place| fs::rename(place.path(old), place.path(new)).unwrap());
         for folder in ["data", "elsewhere"] {
             assert_eq!(stock(&place.path(folder).join(file), ROWS), "1,3\n");
             assert!(!place.path(folder).join("a/log.db").exists(), "{new}, {folder}");
         }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_in_a_short_outage_ends_protected() {
+    for flags in ["", "--files"] {
+        let (mut place, mut gated) = in_an_outage(flags);
+        fs::rename(place.path(FIRST), place.path("data/a/new.db")).unwrap();
+        gated.capture.wait_for("new.db to ");
+        place.set_down(false);
+        confirm(&gated);
+        wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+        drop(gated);
+        place.run("db restore URL copy/").ok();
+        assert_eq!(stock(&place.path("copy/a/new.db"), ROWS), "1,3\n", "{flags}");
+        assert!(!place.path("copy/a/log.db").exists(), "{flags}");
     }
 }

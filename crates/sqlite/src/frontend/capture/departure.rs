@@ -6,7 +6,6 @@ use super::platform::os::Identity;
 use super::run::handle::Capture;
 use super::run::succession;
 use super::setup::{Predecessor, Setup};
-use super::source::Ending;
 use super::start::rebuild;
 use super::start::reconcile::{self, Plan};
 use super::stream_end::StreamEnd;
@@ -134,7 +133,6 @@ impl Capture {
         let checksum = if sent == last.lsn { last.checksum } else { mirror.engine.checksum_after(sent)? };
         let end = StreamEnd::of(&meta, checksum);
         let is_wal_left = self.context.source.sidecar("-wal").metadata().is_ok_and(|wal| wal.len() > 0)
-            && source.ending() == Some(Ending::Left { was_open: true })
             && !self.context.source.database.exists();
         let fate = match source.database.path_at_deletion() {
             // The file lacks the commits of a `-wal` that it has left behind, so its old name must keep them.

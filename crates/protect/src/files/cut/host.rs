@@ -54,6 +54,8 @@ pub(crate) trait Host {
     /// Keeps these chunks until the cut ends. `false` if one is not stored.
     fn keep(&mut self, content: &Content) -> bool;
     fn append(&mut self, cut: &Cut) -> Result<()>;
+    /// Makes these deletions outlive a crash on this disk, although the store does not have them.
+    fn record_deletions(&mut self, names: Vec<Name>);
     /// Sets the verdict.
     fn report(&mut self, catalog: &Catalog, pending: &Pending);
     /// Fails if the directory or one of its mounts is gone.

@@ -209,6 +209,12 @@ impl<H: Host> Cutter<H> {
         // A deletion that has waited behind a pending file holds responses again once that file is stored.
         self.host.inbox(|inbox| inbox.covered_pass = inbox.covered_pass.min(covered_pass));
 
+        // Invariant 6: responses pass a deletion that waits for a pending file, so a start must not restore that path.
+        if self.pending.uploads().len() > 0 && !self.deletions.is_wiped {
+            let new = self.deletions.files.iter().filter(|(_, seen)| seen.first_pass == first_pass);
+            self.host.record_deletions(new.map(|(name, _)| name.clone()).collect());
+        }
+
         // Invariant 8: the verdict is "not protected" before the stored state lacks a file, and until it no longer does.
         if changes.iter().any(|it| matches!(it, Change::Pending(_))) && self.pending.names().next().is_some() {
             self.host.report(&self.catalog, &self.pending);

@@ -406,9 +406,12 @@ impl Folder {
     }
 
     pub fn append_to_journal(&self, lines: &str) {
-        let is_written = lines.is_empty() || append(&self.root, &self.path.join(JOURNAL), lines).is_ok();
+        static WARNING: std::sync::Once = std::sync::Once::new();
+        let written = if lines.is_empty() { Ok(()) } else { append(&self.root, &self.path.join(JOURNAL), lines) };
         // The lines may have taken a deletion back. Without a journal, a start restores and names every missing file.
-        if !is_written {
+        if let Err(error) = written {
+            let text = "deletions cannot be recorded on this disk, so a start restores those that are not stored yet";
+            WARNING.call_once(|| log!("warning: {text}: {error}"));
             self.remove_journal();
         }
     }

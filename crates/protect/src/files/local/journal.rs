@@ -1,4 +1,4 @@
-//! The deletions that the store has not taken yet, as during an outage. It does no I/O.
+//! The deletions that the store has not taken yet, as during an outage or a large upload. It does no I/O.
 //!
 //! A start restores every other missing file. Without these, it would keep the rows of an outage and bring back the
 //! files that the program has deleted with them.

@@ -372,9 +372,17 @@ impl Opening {
         plan.set_aside(disk, &folder, catalog, &databases)?;
         drop(folder);
         self.explain(&plan, catalog, &(&self.names(absent) & &databases));
-        let lost = plan.lost(disk, catalog, origin);
+        let mut lost = plan.lost(disk, catalog, origin);
+        // A pending file that the program has deleted or renamed is no loss.
+        let was_deleted = |name: &mut Name| {
+            decide(origin, Finding::Deleted) == Action::RecordDeletion
+                && !catalog.entries.contains_key(name)
+                && self.barrier.journal.locked().has(name)
+        };
+        let deleted = Vec::from_iter(lost.extract_if(.., was_deleted));
         losses::warn(disk, &self.url, catalog, &lost);
         let mut reconciled = Reconciled { lost, ..plan.restore(disk, store, catalog, &self.options)? };
+        deleted.iter().for_each(|name| reconciled.add_deleted(name));
         reconciled.restored = reconciled.restored.plus(self.reconciled.restored);
         // A crash has come between the first commit of a database and the removal of what had its name.
         let shadowed =

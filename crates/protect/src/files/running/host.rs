@@ -143,6 +143,19 @@ impl Host for OsHost {
         content.chunks().iter().all(|chunk| self.writer.keep(&self.reader.lease, chunk.id))
     }
 
+    fn record_deletions(&mut self, names: Vec<Name>) {
+        if names.is_empty() {
+            return;
+        }
+        // A scan may have found them, without an event.
+        let barrier = &self.shared.barrier;
+        barrier.inbox(|inbox| {
+            let mut journal = barrier.journal.locked();
+            names.into_iter().for_each(|name| journal.note_event(name, inbox.next_pass() - 1));
+        });
+        self.shared.record_deletions();
+    }
+
     fn report(&mut self, catalog: &Catalog, pending: &Pending) {
         let summary = Summary::of(&self.shared.url, catalog, pending, self.config.may_pause);
         let is_protected = summary.condition.is_none();

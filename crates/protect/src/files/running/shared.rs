@@ -124,17 +124,26 @@ impl Shared {
 
     /// Makes the deletions so far outlive a crash, although the store does not have them. Other changes follow soon.
     pub fn sync_deletions(&self) {
+        self.record_deletions();
+        if let Some(syncer) = self.syncer.get().filter(|_| self.has_its_mounts()) {
+            syncer.unpark();
+        }
+    }
+
+    fn has_its_mounts(&self) -> bool {
+        self.is_in_place() && self.barrier.mounts.locked().find_change(&self.barrier.disk).is_none()
+    }
+
+    /// Like [`Self::sync_deletions`], without the other changes.
+    pub fn record_deletions(&self) {
         let folder = self.folder.locked();
         self.barrier.inbox(|_| ());
         // Invariant 10: the files of a lost mount look deleted.
-        if !self.is_in_place() || self.barrier.mounts.locked().find_change(&self.barrier.disk).is_some() {
+        if !self.has_its_mounts() {
             return;
         }
         let lines = self.barrier.journal.locked().take_lines(|name| matches!(self.barrier.disk.stat(name), Ok(None)));
         folder.append_to_journal(&lines);
-        if let Some(syncer) = self.syncer.get() {
-            syncer.unpark();
-        }
     }
 
     /// Writes the status for other processes, and returns its condition.

@@ -105,6 +105,8 @@ struct World {
     chunks: BTreeMap<Hash, Vec<u8>>,
     history: History,
     starts: Starts,
+    /// Those that the cuts have made durable on the disk.
+    recorded_deletions: BTreeSet<Name>,
     is_protected: bool,
     setting: Setting,
     is_suspended: bool,
@@ -140,6 +142,7 @@ impl World {
             chunks: BTreeMap::new(),
             history: History::default(),
             starts: Starts::new(seed),
+            recorded_deletions: BTreeSet::new(),
             is_protected: true,
             setting: Setting::draw(SplitMix::new(!seed)),
             is_suspended: false,
@@ -279,9 +282,14 @@ impl World {
             self.sent = self.ceiling;
             self.check_crash_point();
         }
-        // Beside a pending file, a deletion is not promised. The response may outlast that file, waiting for its commit.
+        // Beside a pending file, only the disk keeps a deletion. The response may outlast that file, waiting for its commit.
         for response in self.held.iter_mut().filter(|it| self.inbox.covers(it.ticket)) {
-            if matches!(response.promise, Promise::Deleted(_)) && !self.stored.pending.is_empty() {
+            if let Promise::Deleted(file) = &response.promise
+                && !self.stored.pending.is_empty()
+            {
+                if self.stored.entries.contains_key(file) && !self.recorded_deletions.contains(file) {
+                    self.violations.insert(Violation::LostDeletion);
+                }
                 response.promise = Promise::Commit;
             }
         }

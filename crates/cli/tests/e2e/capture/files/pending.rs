@@ -106,6 +106,28 @@ fn a_deploy_waits_for_an_upload_during_a_slow_cut() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_restart_keeps_the_deletions_and_renames_that_waited_for_an_upload() {
+    let place = Place::new(Kind::Server);
+    write(&place, "data/queue/job", "pay");
+    let gated = start(&place);
+    place.link.stalls_uploads.store(true, SeqCst);
+    compact(&place, &gated);
+    for (old, new) in [("data/queue", "data/done"), ("data/merged", "data/renamed")] {
+        fs::rename(place.path(old), place.path(new)).unwrap();
+    }
+    fs::remove_file(place.path("data/manifest")).unwrap();
+    confirm(&gated);
+    let confirmed = tree(&place.path("data"));
+    drop(gated);
+    place.link.stalls_uploads.store(false, SeqCst);
+    let start = place.run("protect URL data/ -- true");
+    assert!(start.status == 0 && !start.stderr.contains("missing"), "{}", start.stderr);
+    place.run("db restore URL copy/").ok();
+    assert_eq!([tree(&place.path("data")), tree(&place.path("copy"))], [confirmed.clone(), confirmed]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_rotated_log_keeps_its_stored_part() {
     let place = Place::new(Kind::Server);
     let stored = "one\n".repeat(50_000);

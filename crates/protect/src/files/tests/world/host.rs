@@ -182,6 +182,11 @@ impl Host for World {
         }
     }
 
+    fn record_deletions(&mut self, names: Vec<Name>) {
+        self.advance();
+        self.recorded_deletions.extend(names);
+    }
+
     fn report(&mut self, catalog: &Catalog, pending: &Pending) {
         self.advance();
         self.is_protected = Summary::of("", catalog, pending, self.setting.may_pause).condition.is_none();

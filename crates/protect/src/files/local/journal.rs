@@ -38,6 +38,11 @@ impl Journal {
         journal
     }
 
+    /// Continues with what the disk has. A start in an outage has noted events by then.
+    pub fn resume(&mut self, recorded: Self) {
+        *self = Self { unexamined: std::mem::take(&mut self.unexamined), ..recorded };
+    }
+
     pub fn is_empty(&self) -> bool {
         self.deleted.is_empty()
     }

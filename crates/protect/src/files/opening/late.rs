@@ -2,6 +2,7 @@
 
 use super::Opening;
 use crate::error::{Error, Result};
+use crate::files::entry::Kind;
 use crate::files::local::disk::Scan;
 use crate::files::local::plan::Origin;
 use crate::files::name::Name;
@@ -37,6 +38,10 @@ impl Opening {
             )));
         }
         log!("warning: no file is restored, and none is protected, until {} responds", self.url);
+        // No cut runs before the outage ends, and an open gate needs the events of deletions. The first cut reports
+        // a folder that cannot be watched.
+        let folders = scan.paths.iter().filter(|(_, stat)| stat.kind == Kind::Directory).map(|(name, _)| name);
+        folders.chain([&Name::root()]).for_each(|folder| drop(self.barrier.watch(folder)));
         self.scan = Some(scan);
         let mut folder = self.folder.locked();
         if was_closed {

@@ -151,7 +151,7 @@ impl Opening {
         let is_current = folder.record.as_ref().is_some_and(|record| record.is_synced);
         // Invariant 10: deleting the last database too is an accident.
         if is_current && !is_wiped && decide(self.origin, Finding::Deleted) == Action::RecordDeletion {
-            *self.barrier.journal.locked() = folder.load_journal();
+            self.barrier.journal.locked().resume(folder.load_journal());
         } else {
             folder.remove_journal();
         }

@@ -79,6 +79,27 @@ fn crash_after_an_outage_keeps_rows_edits_and_deletions() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deletions_after_a_start_in_an_outage_outlast_a_kill() {
+    let mut place = Place::new(Kind::Server);
+    for name in ["queue/job", "sessions/revoked"] {
+        write(&place, &format!("data/{name}"), "old");
+    }
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    place.set_down(true);
+    let gated = place.gated("URL data/ --gate-max-wait 1s --timeout-s 2");
+    fs::rename(place.path("data/queue"), place.path("data/done")).unwrap();
+    fs::remove_file(place.path("data/sessions/revoked")).unwrap();
+    confirm(&gated);
+    drop(gated);
+    let confirmed = tree(&place.path("data"));
+    place.set_down(false);
+    place.run("protect URL data/ -- true").ok();
+    place.run("db restore URL copy/").ok();
+    assert_eq!([tree(&place.path("data")), tree(&place.path("copy"))], [confirmed.clone(), confirmed]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn later_time_does_not_hide_the_loss_of_a_confirmed_write() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/balance", "10");

@@ -1,25 +1,32 @@
-//! Databases that the program creates on a disk with no room for their capture.
+//! Directories on a disk with no room for their capture.
 
 use super::directories::confirm;
 use super::gate::{Gated, assert_silent, line, respond};
 use super::place::{Kind, Place};
-use super::site::{CREATE, Running, compile_faults};
+use super::site::{CREATE, ROWS, Running, WAL_MODE, compile_faults};
 use crate::content::stock_write;
-use crate::fixture::signal;
+use crate::fixture::{signal, wait_for};
 use rustix::process::Signal;
 use std::fs;
 use std::net::TcpStream;
+use std::time::Duration;
 
-/// Returns with a response that waits for a new database.
-fn create_on_full_disk(place: &Place, flags: &str) -> (Gated, TcpStream) {
-    place.sql(&format!("URL data/ {flags}"), "data/app.db", CREATE).ok();
+/// The disk is full while the file `full` exists.
+fn start(place: &Place, flags: &str) -> Gated {
+    place.sql(&format!("URL data/ {flags}"), "data/app.db", &format!("{WAL_MODE}; {CREATE}")).ok();
     let (library, flag) = (compile_faults(place.path("faults.so")), place.path("full"));
-    let mut gated = Gated::of(|gate| {
+    let gated = Gated::of(|gate| {
         let mut command = place.command(&format!("protect URL data/ {flags} {}", gate.join(" ")));
         Running::ready(command.env("LD_PRELOAD", &library).env("FULL_FLAG", &flag))
     });
     confirm(&gated);
-    fs::write(&flag, "").expect("it is written");
+    gated
+}
+
+/// Returns with a response that waits for a new database.
+fn create_on_full_disk(place: &Place, flags: &str) -> (Gated, TcpStream) {
+    let mut gated = start(place, flags);
+    fs::write(place.path("full"), "").expect("it is written");
     stock_write(&place.path("data/tenant.db"), CREATE);
     let client = respond(&gated);
     gated.capture.wait_for("disk_full");
@@ -50,4 +57,22 @@ fn stop_fails_while_a_new_database_has_no_space() {
     assert!(!gated.capture.ends(1, "disk_full").contains("all changes"));
     place.run("protect URL data/ -- true").ok();
     assert_eq!(place.restored("URL/tenant.db"), "1");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn condition_that_ends_on_a_full_disk_leaves_the_status() {
+    const UNTIL_ASLEEP: Duration = Duration::from_secs(7);
+    let place = Place::new(Kind::Folder);
+    let gated = start(&place, "");
+    let await_status = |status| {
+        wait_for("the verdict", || (place.run("db status data --check").status == status).then_some(()));
+    };
+    wait_for("a warning", || gated.capture.log().contains("database_unused").then_some(()));
+    await_status(5);
+    fs::write(place.path("full"), "").unwrap();
+    stock_write(&place.path("data/app.db"), ROWS);
+    std::thread::sleep(UNTIL_ASLEEP);
+    fs::remove_file(place.path("full")).unwrap();
+    await_status(0);
 }

@@ -72,6 +72,8 @@ pub(crate) struct Worker {
     saved_condition: Option<Condition>,
     /// The next start has been told to distrust the source.
     saved_overwritten: bool,
+    /// `db status` shows the saved one, so the worker must not sleep before it has saved the current one.
+    is_saved_condition_stale: bool,
     /// The source as the start found it, if that did not read it.
     pub unchecked: Option<Image>,
 }
@@ -96,6 +98,7 @@ impl Worker {
             thread_error: None,
             saved_condition: None,
             saved_overwritten: false,
+            is_saved_condition_stale: false,
             unchecked: None,
         }
     }
@@ -112,6 +115,7 @@ impl Worker {
 
     pub fn has_timed_work(&self) -> bool {
         self.thread_error.is_some()
+            || self.is_saved_condition_stale
             || self.monitor.awaits_use()
             || self.access.will_retry()
             || self.source.as_ref().is_some_and(|source| self.monitor.has_unnoted_use(&self.context, source))
@@ -414,7 +418,8 @@ impl Worker {
         let condition = self.pause.as_ref().map(Condition::of).or_else(|| observed.cloned());
         let overwritten = self.is_overwritten();
         self.show_condition(condition.clone());
-        if condition == self.saved_condition && overwritten == self.saved_overwritten {
+        self.is_saved_condition_stale = condition != self.saved_condition || overwritten != self.saved_overwritten;
+        if !self.is_saved_condition_stale {
             return;
         }
         let saved = State::update(&self.context, |state| {
@@ -425,6 +430,7 @@ impl Worker {
         if saved.is_ok() {
             self.saved_condition = condition;
             self.saved_overwritten = overwritten;
+            self.is_saved_condition_stale = false;
         }
     }
 

@@ -3,6 +3,9 @@
 use super::*;
 use crate::relay::stored;
 
+/// Only the notice of a rollback has these words.
+const AHEAD: &str = "ahead of this PDS";
+
 impl World {
     pub(super) fn write(&mut self, events: usize) {
         for _ in 0..events {
@@ -86,7 +89,7 @@ fn rollback_is_a_notice_until_a_write_makes_it_a_fault() {
         let cursor = world.roll_back();
         world.run(2, &mut random);
         world.disturb(&mut random);
-        assert!(world.has_notice("ahead") && world.is_idle, "seed {seed}");
+        assert!(world.has_notice(AHEAD) && world.is_idle, "seed {seed}");
         world.write(4);
         world.run(130, &mut random);
         world.restart();
@@ -134,12 +137,12 @@ fn stored_evidence_matches_the_golden_file() {
     world.state.values.set(&value, world.state.newest);
     let mut lines = world.stored_line("once.relay-future.");
     world.restart();
-    assert!(!world.has_notice("ahead"));
+    assert!(!world.has_notice(AHEAD));
     world.relay.condition = Condition::Idle;
     world.future_cursor = 9;
     world.tick_server();
     world.restart();
-    assert!(world.has_notice("ahead"));
+    assert!(world.has_notice(AHEAD));
     lines += &world.stored_line("once.relay-future.");
     // The last line is no longer written. `retired_stages_need_no_announcement` reads it.
     lines += &format!("relay.{URL} [\"short\",0]\n");
@@ -192,7 +195,7 @@ fn future_cursor_during_an_outage_shows_only_what_the_relay_reports() {
         assert_eq!(world.health.notice(), None);
         world.relay.condition = Condition::Idle;
         world.run(60, &mut random);
-        assert_eq!((world.health.fault(), world.has_notice("ahead")), (None, is_rolled_back));
+        assert_eq!((world.health.fault(), world.has_notice(AHEAD)), (None, is_rolled_back));
     }
 }
 

@@ -1,7 +1,6 @@
 //! The interface of one captured database.
 
 use super::queue::{Queue, Shared};
-use super::removal::LAST_ATTEMPT;
 use super::succession;
 use super::thread::Thread;
 use super::worker::{Exit, Worker};
@@ -40,6 +39,8 @@ const JOINT_LOG_TIMEOUT: Duration = Duration::from_millis(500);
 /// A response that waits this long is explained in the log.
 const LONG_HOLD: Duration = Duration::from_secs(2);
 const HOLD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
+/// How long an end waits that would otherwise give up at once. The outage may just have ended.
+pub(super) const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 /// How long a snapshot that is due may delay the end.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -1,6 +1,6 @@
 //! Ends the capture of a database that the application has deleted, renamed or replaced.
 
-use super::handle::Capture;
+use super::handle::{Capture, LAST_ATTEMPT};
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::folder::UnusedFolder;
 use crate::frontend::capture::mirror::Mirror;
@@ -15,8 +15,6 @@ use std::time::Duration;
 
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
-/// The outage may just have ended.
-pub(super) const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 
 impl Capture {
     /// Whether the file has been a database during this run.

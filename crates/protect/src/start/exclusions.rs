@@ -88,8 +88,9 @@ fn keep_lapsed(patterns: &[String], wanted: &mut BTreeMap<String, String>, direc
 enum Known {
     /// With what the last run here has left out.
     Listed(BTreeMap<PathBuf, PathKind>, Exclusions),
-    /// The URL cannot be read, and the last run here has used these.
-    LastRun(Exclusions),
+    /// The URL cannot be read, and the last run here has used these. With what this disk shows to be stored, if that
+    /// run has captured a database and a pattern is new.
+    LastRun(Exclusions, Option<BTreeMap<PathBuf, PathKind>>),
 }
 
 impl Known {
@@ -103,7 +104,13 @@ impl Known {
     ) -> Option<BTreeSet<String>> {
         let (stored, last) = match self {
             Self::Listed(stored, last) => (stored, last),
-            Self::LastRun(last) => {
+            // An upload of a secret cannot be taken back, and no earlier run has relied on a pattern that is new.
+            Self::LastRun(last, Some(stored))
+                if !last.readings.contains_key(reading) && !last.plain.iter().any(|earlier| earlier == pattern) =>
+            {
+                (stored, last)
+            }
+            Self::LastRun(last, _) => {
                 let kept = last.readings.get(reading);
                 if kept.is_none_or(|kept| !kept.is_empty()) {
                     warn_of_unknown(pattern, reading);
@@ -169,13 +176,14 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
     // A mirror in a folder that the last run has left out was copied or moved there.
     let captured =
         mirrored.iter().filter_map(|file| file.strip_prefix(&root).ok()).filter(|name| !last.matches(&root, name));
+    let databases = Vec::from_iter(captured.map(|name| (name.to_owned(), PathKind::Database)));
     if contact != Contact::Failed
         && let Ok(mut stored) = list(config, catalog, Duration::ZERO)
     {
         // A bucket that is not mounted looks empty, and only the start of such a database notices that. With `--adopt`
         // that start would upload it instead.
         if stored.is_empty() && !config.options.adopt {
-            stored.extend(captured.map(|name| (name.into(), PathKind::Database)));
+            stored.extend(databases);
         }
         return Ok(Known::Listed(stored, last));
     }
@@ -188,7 +196,11 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
             Err(_) => {}
         }
     }
-    Ok(Known::LastRun(last))
+    let has_new_pattern = plain.plain.iter().any(|pattern| !last.plain.contains(pattern));
+    let is_inferred = has_new_pattern && !mirrored.is_empty();
+    let files = is_inferred.then(|| Remembered::stored_paths(&root, &config.url, &mirrored)).flatten();
+    let stored = files.map(|files| files.into_iter().chain(databases).collect());
+    Ok(Known::LastRun(last, stored))
 }
 
 fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTreeMap<PathBuf, PathKind>> {

@@ -82,6 +82,29 @@ fn stored_paths_stay_protected_until_the_printed_pattern_is_added() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_pattern_that_is_new_in_an_outage_leaves_out_what_was_not_stored() {
+    for (first_flags, stored) in [("", "app.db"), ("--files --exclude data/old.key", "app.db kept.key")] {
+        let mut place = Place::new(Kind::Server);
+        for name in ["kept.key", "old.key"] {
+            write(&place, &format!("data/{name}"), "key");
+        }
+        place.sql(&format!("URL data/ {first_flags}"), "data/app.db", CREATE).ok();
+        place.set_down(true);
+        write(&place, "data/.env", "secret");
+        let patterns = ["data/.env", "data/token", "data/kept.key", "'**/old.key'", "data/app.db"];
+        let gated = place.gated(&format!("--files URL data/ --exclude {}", patterns.join(" --exclude ")));
+        write(&place, "data/token", "secret");
+        stock_write(&place.path("data/app.db"), &insert(2));
+        place.set_down(false);
+        confirm(&gated);
+        gated.capture.stop();
+        assert_eq!(listed(&place, "URL"), stored);
+        assert_eq!(place.restored("URL/app.db"), "1,2");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn an_unmounted_bucket_does_not_make_a_stored_database_a_new_one() {
     let mut place = Place::new(Kind::Folder);
     place.sql("URL data/", "data/app.db", CREATE).ok();

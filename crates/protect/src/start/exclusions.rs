@@ -35,7 +35,7 @@ pub(super) fn decide(
         return Ok(exclusions);
     }
     exclusions.read_negations(&config.path);
-    let stored = find_stored(config, catalog, &exclusions, contact)?;
+    let stored = find_stored(config, catalog, &exclusions, &wanted, contact)?;
     for (reading, pattern) in wanted {
         if let Some(kept) = stored.spared_by(&reading, &pattern, &exclusions, &config.path) {
             exclusions.readings.insert(reading, kept);
@@ -88,9 +88,8 @@ fn keep_lapsed(patterns: &[String], wanted: &mut BTreeMap<String, String>, direc
 enum Known {
     /// With what the last run here has left out.
     Listed(BTreeMap<PathBuf, PathKind>, Exclusions),
-    /// The URL cannot be read, and the last run here has used these. With what this disk shows to be stored, if that
-    /// run has captured a database and a pattern is new.
-    LastRun(Exclusions, Option<BTreeMap<PathBuf, PathKind>>),
+    /// The URL cannot be read, and the last run here has used these.
+    LastRun(Exclusions),
 }
 
 impl Known {
@@ -104,13 +103,7 @@ impl Known {
     ) -> Option<BTreeSet<String>> {
         let (stored, last) = match self {
             Self::Listed(stored, last) => (stored, last),
-            // An upload of a secret cannot be taken back, and no earlier run has relied on a pattern that is new.
-            Self::LastRun(last, Some(stored))
-                if !last.readings.contains_key(reading) && !last.plain.iter().any(|earlier| earlier == pattern) =>
-            {
-                (stored, last)
-            }
-            Self::LastRun(last, _) => {
+            Self::LastRun(last) => {
                 let kept = last.readings.get(reading);
                 if kept.is_none_or(|kept| !kept.is_empty()) {
                     warn_of_unknown(pattern, reading);
@@ -168,7 +161,13 @@ impl Known {
     }
 }
 
-fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, contact: Contact) -> Result<Known> {
+fn find_stored(
+    config: &Config,
+    catalog: &dyn Catalog,
+    plain: &Exclusions,
+    wanted: &BTreeMap<String, String>,
+    contact: Contact,
+) -> Result<Known> {
     let root = config.path.canonicalize()?;
     // Only folders show a mirror, so no file is opened.
     let mirrored = Tree::new(OsFiles::default(), root.clone(), plain).scan(&|path| path.is_file())?.captured;
@@ -176,16 +175,19 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
     // A mirror in a folder that the last run has left out was copied or moved there.
     let captured =
         mirrored.iter().filter_map(|file| file.strip_prefix(&root).ok()).filter(|name| !last.matches(&root, name));
-    let databases = Vec::from_iter(captured.map(|name| (name.to_owned(), PathKind::Database)));
-    if contact != Contact::Failed
-        && let Ok(mut stored) = list(config, catalog, Duration::ZERO)
-    {
+    let captured = Vec::from_iter(captured.map(|name| (name.to_owned(), PathKind::Database)));
+    let listed = |mut stored: BTreeMap<PathBuf, PathKind>, last| {
         // A bucket that is not mounted looks empty, and only the start of such a database notices that. With `--adopt`
         // that start would upload it instead.
         if stored.is_empty() && !config.options.adopt {
-            stored.extend(databases);
+            stored.extend(captured);
         }
-        return Ok(Known::Listed(stored, last));
+        Known::Listed(stored, last)
+    };
+    if contact != Contact::Failed
+        && let Ok(stored) = list(config, catalog, Duration::ZERO)
+    {
+        return Ok(listed(stored, last));
     }
     // Only a directory with a captured database starts in an outage.
     if mirrored.is_empty() {
@@ -196,11 +198,15 @@ fn find_stored(config: &Config, catalog: &dyn Catalog, plain: &Exclusions, conta
             Err(_) => {}
         }
     }
-    let has_new_pattern = plain.plain.iter().any(|pattern| !last.plain.contains(pattern));
-    let is_inferred = has_new_pattern && !mirrored.is_empty();
-    let files = is_inferred.then(|| Remembered::stored_paths(&root, &config.url, &mirrored)).flatten();
-    let stored = files.map(|files| files.into_iter().chain(databases).collect());
-    Ok(Known::LastRun(last, stored))
+    // Only the URL can tell a new pattern's secret from a stored path, and an upload cannot be taken back.
+    let is_new = |(reading, pattern)| !last.readings.contains_key(reading) && !last.plain.contains(pattern);
+    if !mirrored.is_empty()
+        && wanted.iter().any(is_new)
+        && let Ok(stored) = list(config, catalog, config.options.timeout)
+    {
+        return Ok(listed(stored, last));
+    }
+    Ok(Known::LastRun(last))
 }
 
 fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTreeMap<PathBuf, PathKind>> {

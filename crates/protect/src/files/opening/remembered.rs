@@ -1,7 +1,6 @@
 //! What the last run on this machine has left, before anything is locked or requested.
 
 use crate::error::Result;
-use crate::files::PathKind;
 use crate::files::entry::Kind;
 use crate::files::local::disk::stat_of;
 use crate::files::local::folder::{Folder, Record, boot};
@@ -11,7 +10,6 @@ use crate::tree::exclude::Exclusions;
 use highwater_sqlite::capture::Options;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, UNIX_EPOCH};
 
 pub(crate) struct Remembered {
     root: PathBuf,
@@ -29,23 +27,6 @@ impl Remembered {
 
     pub fn had_files_at(&self, url: &str) -> bool {
         Record::of(&self.root).is_some_and(|record| record.url == url)
-    }
-
-    /// The paths here, besides these databases, that the last run may have stored at `url`. `None` if one cannot be read.
-    pub fn stored_paths(root: &Path, url: &str, databases: &BTreeSet<PathBuf>) -> Option<Vec<(PathBuf, PathKind)>> {
-        let Some(record) = Record::of(root).filter(|record| record.url == url.trim_end_matches('/')) else {
-            return Some(Vec::new());
-        };
-        let databases = databases.iter().filter_map(|file| Name::within(root, file)).collect();
-        let scan = record.disk(root).scan(&databases).ok().filter(|scan| scan.unreadable.is_empty())?;
-        // Every file of a copy is younger than the run.
-        let closed_at = record.closed_ms.filter(|_| record.is_of_folder_in(root));
-        let is_later = |path: &Path| {
-            let created = root.join(path).symlink_metadata().and_then(|found| found.created()).ok();
-            created.zip(closed_at).is_some_and(|(created, at_ms)| created > UNIX_EPOCH + Duration::from_millis(at_ms))
-        };
-        let paths = scan.paths.iter().map(|(name, stat)| (name.path().to_owned(), PathKind::of(stat.kind)));
-        Some(paths.filter(|(path, _)| !is_later(path)).collect())
     }
 
     /// Whether a copy, a power loss or a missing file may keep the program from starting in an outage.

@@ -24,16 +24,6 @@ pub enum PathKind {
     Link,
 }
 
-impl PathKind {
-    pub(in crate::files) fn of(kind: Kind) -> Self {
-        match kind {
-            Kind::Directory => Self::Folder,
-            Kind::Link => Self::Link,
-            Kind::File => Self::File,
-        }
-    }
-}
-
 /// A path as a restore would give it.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
@@ -78,7 +68,11 @@ impl Stored {
             let entry = self.catalog.entries.get(name);
             Listed {
                 path: name.to_string(),
-                kind: entry.map_or(PathKind::File, |entry| PathKind::of(entry.content.kind())),
+                kind: match entry.map(|entry| entry.content.kind()) {
+                    Some(Kind::Directory) => PathKind::Folder,
+                    Some(Kind::Link) => PathKind::Link,
+                    Some(Kind::File) | None => PathKind::File,
+                },
                 bytes: entry.map(|entry| entry.content.bytes()),
                 modified_ms: entry.and_then(|entry| u64::try_from(entry.attributes.modified_ns / 1_000_000).ok()),
                 is_pending: self.catalog.pending.contains(name),

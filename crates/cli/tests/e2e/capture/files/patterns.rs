@@ -3,7 +3,7 @@
 use super::{listed, read, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, ROWS, insert};
+use crate::capture::site::{CREATE, ROWS, Running, insert};
 use crate::content::{stock, stock_write};
 use crate::fixture::wait_for;
 use std::fs;
@@ -82,25 +82,24 @@ fn stored_paths_stay_protected_until_the_printed_pattern_is_added() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_pattern_that_is_new_in_an_outage_leaves_out_what_was_not_stored() {
-    for (first_flags, stored) in [("", "app.db"), ("--files --exclude data/old.key", "app.db kept.key")] {
-        let mut place = Place::new(Kind::Server);
-        for name in ["kept.key", "old.key"] {
-            write(&place, &format!("data/{name}"), "key");
-        }
-        place.sql(&format!("URL data/ {first_flags}"), "data/app.db", CREATE).ok();
-        place.set_down(true);
-        write(&place, "data/.env", "secret");
-        let patterns = ["data/.env", "data/token", "data/kept.key", "'**/old.key'", "data/app.db"];
-        let gated = place.gated(&format!("--files URL data/ --exclude {}", patterns.join(" --exclude ")));
-        write(&place, "data/token", "secret");
-        stock_write(&place.path("data/app.db"), &insert(2));
-        place.set_down(false);
-        confirm(&gated);
-        gated.capture.stop();
-        assert_eq!(listed(&place, "URL"), stored);
-        assert_eq!(place.restored("URL/app.db"), "1,2");
-    }
+fn a_new_pattern_waits_out_a_short_outage_and_warns_in_a_long_one() {
+    let mut place = Place::new(Kind::Server);
+    write(&place, "data/config", "old");
+    place.sql("--files URL data/", "data/app.db", CREATE).ok();
+    place.set_down(true);
+    place.sidecar("URL data/ --timeout-s 1 --exclude data/token").wait_for("add --exclude /token");
+
+    fs::remove_file(place.path("data/config")).unwrap();
+    write(&place, "data/config", "new");
+    write(&place, "data/.env", "secret");
+    let mut running = Running::spawn(&mut place.command("protect URL data/ --exclude data/.env --exclude data/config"));
+    running.wait_for("waiting up to");
+    place.set_down(false);
+    running.wait_for("highwater: capturing");
+    running.stop();
+    assert_eq!(listed(&place, "URL"), "app.db config");
+    place.run("restore URL copy/").ok();
+    assert_eq!(read(&place, "copy/config").unwrap(), "new");
 }
 
 #[test]

@@ -433,10 +433,10 @@ fn new_database_after_a_start_in_an_outage_does_not_replace_a_deleted_one() {
     create(&place, STAGED, 7);
     place.run(&format!("protect URL data/ -- rm {STAGED}")).ok();
     place.set_down(true);
-    let mut gated = place.gated("URL data/");
+    let gated = place.gated("URL data/");
     create(&place, STAGED, 9);
     place.set_down(false);
-    gated.capture.wait_for("not_empty");
+    gated.capture.ends(1, "not_empty");
     assert_eq!(place.restored("URL/staged.db"), "7");
 }
 

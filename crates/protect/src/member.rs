@@ -384,7 +384,7 @@ impl Host for Launcher {
         }
         let is_urgent =
             || self.directory.as_ref().is_some_and(|it| successors::awaits_join(&self.registry, it, database));
-        let finish = || database.capture.finish_leaving_folder_unless(&is_urgent);
+        let finish = || database.capture.finish_leaving_folder(&is_urgent);
         if let Some(folder) = successors::record_during(&self.registry, database, finish) {
             self.leftovers.add(&database.name.file, folder);
         }

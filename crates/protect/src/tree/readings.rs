@@ -40,8 +40,10 @@ fn read(pattern: &str, roots: &[PathBuf], resolve: impl Fn(&Path) -> Vec<PathBuf
 fn without_detours<'a>(segments: &[&'a str]) -> Vec<&'a str> {
     let mut direct = Vec::new();
     for &segment in segments {
-        let is_detour = segment == ".." && direct.pop_if(|last| !["..", ANY_FOLDERS].contains(last)).is_some();
-        if !is_detour {
+        let follows_name = direct.last().is_some_and(|last| !["..", ANY_FOLDERS].contains(last));
+        if segment == ".." && follows_name {
+            direct.pop();
+        } else {
             direct.push(segment);
         }
     }

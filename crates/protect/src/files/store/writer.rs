@@ -297,7 +297,8 @@ impl Writer {
     /// the collection that would make room.
     pub fn put(&self, lease: &Lease, id: ChunkId, bytes: &[u8]) -> Result<()> {
         let is_stored = self.keep(lease, id);
-        self.outlast_failures(|| match if is_stored { Ok(()) } else { self.put_once(id, bytes) } {
+        let attempt = || if is_stored { Ok(()) } else { self.put_once(id, bytes) };
+        self.outlast_failures(|| match attempt() {
             Err(error) if is_full(&error) => Ok(Err(error)),
             result => result.map(Ok),
         })??;

@@ -121,21 +121,16 @@ impl Capture {
     /// # Errors
     /// None at present.
     pub fn finish_deleted(&self) -> Result<()> {
-        if let Some(folder) = self.finish_leaving_folder() {
+        if let Some(folder) = self.finish_leaving_folder(&|| false) {
             folder.remove();
         }
         Ok(())
     }
 
-    /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory.
+    /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory. It does not wait out an
+    /// outage while `is_urgent` says so.
     #[must_use]
-    pub fn finish_leaving_folder(&self) -> Option<UnusedFolder> {
-        self.finish_leaving_folder_unless(&|| false)
-    }
-
-    /// Like [`Self::finish_leaving_folder`], but it does not wait out an outage while `is_urgent` says so.
-    #[must_use]
-    pub fn finish_leaving_folder_unless(&self, is_urgent: &dyn Fn() -> bool) -> Option<UnusedFolder> {
+    pub fn finish_leaving_folder(&self, is_urgent: &dyn Fn() -> bool) -> Option<UnusedFolder> {
         // The file has every commit of a mirror that is rebuilt from it.
         let is_rebuilt = self.shared.has_lost_mirror() && !self.has_left();
         if is_rebuilt {

@@ -370,6 +370,7 @@ impl World {
             let is_accounted_for = match disk.inodes[*inode].content {
                 _ if is_in(EXCLUDED, path) => !is_member,
                 Content::Private => !is_member,
+                // A postponed database fails the verdict too, and `require_replicated` still covers its rows.
                 Content::Database(_) => {
                     is_member || gaps.contains(path) || self.driver.machine.postponed().contains_key(path)
                 }

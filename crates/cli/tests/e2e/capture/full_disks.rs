@@ -5,9 +5,10 @@ use super::gate::{Gated, assert_silent, line, respond};
 use super::place::{Kind, Place};
 use super::site::{CREATE, ROWS, Running, WAL_MODE, compile_faults};
 use crate::content::stock_write;
-use crate::fixture::{signal, wait_for};
+use crate::fixture::{free_port, signal, wait_for};
 use rustix::process::Signal;
 use std::fs;
+use std::io::Write as _;
 use std::net::TcpStream;
 use std::time::Duration;
 
@@ -38,8 +39,11 @@ fn create_on_full_disk(place: &Place, flags: &str) -> (Gated, TcpStream) {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn new_database_holds_responses_until_its_disk_has_space() {
     for flags in ["", "--files"] {
-        let place = Place::new(Kind::Folder);
-        let (gated, client) = create_on_full_disk(&place, flags);
+        let (place, port) = (Place::new(Kind::Folder), free_port());
+        let (gated, client) = create_on_full_disk(&place, &format!("{flags} --metrics 127.0.0.1:{port}"));
+        let mut monitor = TcpStream::connect(("127.0.0.1", port)).unwrap();
+        monitor.write_all(b"GET /healthz HTTP/1.0\r\n\r\n").unwrap();
+        assert!(std::io::read_to_string(monitor).unwrap().contains("not protected: disk_full"));
         place.run("db status data --check").fails(5, &["tenant.db"]);
         fs::remove_file(place.path("full")).unwrap();
         assert_eq!(line(&client).unwrap(), "saved\n");

@@ -27,7 +27,7 @@ const REQUESTS_MAX: u64 = 200;
 const TICK_MS: u64 = 4;
 const BUSY_MS: u64 = 12_000;
 const BUSY_STEP_MS: u64 = 20;
-/// More than one cut takes notes.
+/// This exceeds the number of notes that one cut may take.
 const BRIEF_FILES: u64 = 140;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -289,3 +289,23 @@ fn restore_can_take_its_time_after_deleting_a_leftover_wal() {
     confirm(&gated);
     assert_eq!(place.restored("URL/a.db"), "7,8");
 }
+
+/// The start kept the file, and so replaced a confirmed row with one whose response had been reset.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_prefers_the_stream_to_a_file_that_was_written_without_its_wal() {
+    for path in ["data/", FILE] {
+        let place = Place::new(Kind::Folder);
+        create(&place, FILE, 1);
+        stock_write(&place.path(FILE), "PRAGMA journal_mode = WAL");
+        let gated = place.gated(&format!("URL {path}"));
+        write_unclosed(&place.path(FILE), &insert(2));
+        confirm(&gated);
+        for sidecar in [WAL, "data/a.db-shm"] {
+            fs::remove_file(place.path(sidecar)).unwrap();
+        }
+        stock_write(&place.path(FILE), &insert(3));
+        gated.capture.ends(1, "file_replaced");
+        assert_eq!(place.sql(&format!("URL {path}"), FILE, ROWS).ok(), "1,2\n", "{path}");
+    }
+}

@@ -165,15 +165,22 @@ impl Worker {
         self.await_replacement(&error);
         (self.context.options.report)(Event::Stopped);
         // The program may be deleting the whole folder, and a new file there would fail that.
-        let may_be_deleted = !self.context.source.database.exists() || self.ending() == Some(Ending::WalLost);
+        let awaits_replacement = self.source.as_ref().is_some_and(|source| source.reader().awaits_replacement());
+        let may_be_deleted = !self.context.source.database.exists() || awaits_replacement;
         if self.context.root().is_none() || !(may_be_deleted || self.shared.has_lost_mirror()) {
-            drop(State::update(&self.context, |state| {
-                state.condition = Some(error.to_string());
-                state.overwritten = self.is_overwritten();
-            }));
+            self.save_stop(&error);
         }
         drop(self.shared.work.wait_while(lock(&self.shared.queue), |queue| !queue.machine.is_finishing()));
         Err(error)
+    }
+
+    /// The metrics show the condition even if this fails.
+    fn save_stop(&self, error: &CaptureError) {
+        let overwritten = self.is_overwritten();
+        drop(State::update(&self.context, |state| {
+            state.condition = Some(error.to_string());
+            state.overwritten = overwritten;
+        }));
     }
 
     /// A restore deletes the `-wal` of a closed database, and replaces the file some time later. Nothing is confirmed
@@ -183,8 +190,7 @@ impl Worker {
         while source.reader().awaits_replacement() && !lock(&self.shared.queue).machine.is_finishing() {
             std::thread::sleep(REPLACEMENT_POLL);
             if source.ending() == Some(Ending::WalLost) {
-                // The metrics show the condition even if this fails.
-                drop(State::update(&self.context, |state| state.condition = Some(error.to_string())));
+                self.save_stop(error);
             }
         }
     }
@@ -434,14 +440,16 @@ impl Worker {
         }
     }
 
-    /// Whether the next start must prefer the stream. After an unexplained change, a gate has confirmed only what the
-    /// stream has. Without a gate the application has gone on confirming writes that only the source has.
+    /// Whether the next start must prefer the stream. After an unexplained change or the loss of a `-wal`, a gate has
+    /// confirmed only what the stream has. Without a gate the application has gone on confirming writes that only the
+    /// source has.
     fn is_overwritten(&self) -> bool {
         let is_unexplained = self.pause.as_ref().is_some_and(|pause| pause.kind() == Code::UnexplainedChange);
         let has_gate = self.context.setup.as_ref().is_some_and(|setup| setup.has_gate);
         let is_gated = || has_gate || lock(&self.shared.queue).has_issued_ticket;
         matches!(self.ending(), Some(Ending::Overwritten { was_open }) if was_open || self.context.root().is_none())
             || (is_unexplained && is_gated())
+            || (has_gate && self.ending() == Some(Ending::WalLost))
             || self.saved_overwritten
     }
 }

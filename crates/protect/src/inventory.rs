@@ -165,14 +165,22 @@ impl Inventory {
             inventory.uncovered.insert(path, reason);
         }
         inventory.files = directory.ancestors().find_map(Status::checked);
-        if inventory.files.is_some() {
-            // The catalog also has the SQLite files that capture has not taken.
-            inventory.uncovered.retain(|path, reason| match reason {
-                Uncovered::NoStream | Uncovered::NotNamed => is_running(path),
-                _ => reason.is_gap() || *reason == Uncovered::LinkOutside,
-            });
-            inventory.gaps.retain(|path| inventory.uncovered.contains_key(path));
-        }
+        // Inside a protected directory, such a folder is the program's copy of its own, or another application's.
+        let is_apart = |root: &PathBuf| inventory.files.is_none() && root.parent().and_then(is_left_out).is_none();
+        let nested = found.files_roots.into_iter().filter(|root| is_apart(root) && Remembered::is_original(root));
+        let nested = BTreeMap::from_iter(nested.filter_map(|root| Status::checked(&root).map(|status| (root, status))));
+        let nested_condition = nested.iter().find_map(|(root, status)| {
+            Some(format!("the other files in {}: {}", root.display(), status.condition.as_ref()?))
+        });
+        inventory.condition = inventory.condition.or(nested_condition);
+        let has_catalog = |path: &Path| inventory.files.is_some() || path.ancestors().any(|it| nested.contains_key(it));
+        // The catalog also has the SQLite files that capture has not taken.
+        inventory.uncovered.retain(|path, reason| match reason {
+            _ if !has_catalog(path) => true,
+            Uncovered::NoStream | Uncovered::NotNamed => is_running(path),
+            _ => reason.is_gap() || *reason == Uncovered::LinkOutside,
+        });
+        inventory.gaps.retain(|path| inventory.uncovered.contains_key(path));
         Ok(inventory)
     }
 

@@ -25,6 +25,8 @@ pub(crate) struct Found {
     pub bound: BTreeSet<PathBuf>,
     /// Files that are no databases, although their names have a capture folder.
     pub displacing: BTreeSet<PathBuf>,
+    /// The folders that have, or have had, a run with `--files`.
+    pub files_roots: BTreeSet<PathBuf>,
     pub uncovered: BTreeMap<PathBuf, Uncovered>,
 }
 
@@ -46,6 +48,9 @@ impl<F: Files> Walk<'_, F> {
             let Some(path) = unread.pop() else { break };
             if count % PROGRESS_PATHS == 0 {
                 note!("looking for databases in {}; --exclude skips a directory", path.display());
+            }
+            if classify::is_files_folder(self.files, &path) {
+                found.files_roots.extend(path.parent().map(Path::to_owned));
             }
             if self.is_accounted_for(&path) {
                 continue;

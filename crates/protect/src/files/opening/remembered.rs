@@ -25,6 +25,11 @@ impl Remembered {
         Record::of(root).filter(|record| !record.url.is_empty()).map(|record| record.excluded)
     }
 
+    /// `false` for a copy of a directory whose files were protected.
+    pub fn is_original(root: &Path) -> bool {
+        Record::of(root).is_some_and(|record| record.is_of_folder_in(root))
+    }
+
     pub fn had_files_at(&self, url: &str) -> bool {
         Record::of(&self.root).is_some_and(|record| record.url == url)
     }

@@ -1,6 +1,7 @@
 //! Decides when replication trouble is worth a line in the application's log: once when it starts, and once when it ends.
 
 use crate::local::engine::{LogPosition, StopReason};
+use crate::sys::words::counted;
 
 /// Failures that pass sooner, such as a change of leader, are not reported.
 const FAILING_MS: u64 = 2_000;
@@ -46,7 +47,9 @@ impl NoticeTracker {
         if seen.pending_commits == 0 {
             return Some(format!("replication is blocked ({}); reads may return old data", cause(seen)));
         }
-        Some(format!("replication is blocked ({}); {} commit(s) are unsent", cause(seen), seen.pending_commits))
+        let (commits, are) =
+            (counted(seen.pending_commits, "commit"), if seen.pending_commits == 1 { "is" } else { "are" });
+        Some(format!("replication is blocked ({}); {commits} {are} unsent", cause(seen)))
     }
 }
 
@@ -77,7 +80,7 @@ mod tests {
     fn outage_is_reported_once_and_so_is_its_end() {
         let mut watch = NoticeTracker::default();
         let outage = (0..60).filter_map(|second| watch.observe(second * 1_000, &seen("retrying", 5, 2)));
-        assert_eq!(Vec::from_iter(outage), ["replication is blocked (retrying); 2 commit(s) are unsent"]);
+        assert_eq!(Vec::from_iter(outage), ["replication is blocked (retrying); 2 commits are unsent"]);
         assert_eq!(watch.observe(61_000, &seen("", 9, 1)).as_deref(), Some("replication has resumed"));
         assert_eq!(watch.observe(62_000, &seen("", 9, 0)), None);
     }

@@ -165,3 +165,21 @@ fn ls_takes_a_local_path_inside_the_directory() {
     assert_eq!(listed(&place, "data/media"), "media media/a media/b%20");
     assert_eq!(listed(&place, "data/media/b%20"), "media/b%20");
 }
+
+/// It succeeded while the files of a directory below it were not protected, and listed stored files as not replicated.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn status_of_a_parent_covers_the_files_below_it() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "srv/uploads/a.jpg", "one");
+    crate::capture::programs::create(&place, "srv/rows/app.db", 1);
+    let _rows = place.sidecar("URL/rows srv/rows/");
+    let uploads = place.sidecar("--files URL/uploads srv/uploads/");
+    let status = || place.run("status srv --check --json");
+    crate::fixture::wait_for("the verdict", || (status().status == 0).then_some(()));
+    assert_eq!(status().json()["uncovered_count"], 0);
+    crate::fixture::copy_folder(&place.path("srv/uploads"), &place.path("srv/backup"));
+    status().ok();
+    drop(uploads);
+    place.run("status srv --check").fails(5, &["uploads: protect is not running"]);
+}

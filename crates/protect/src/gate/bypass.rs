@@ -46,7 +46,7 @@ impl Bypass {
                     biased;
                     released = join_round() => if released.is_ok() { return true },
                     () = self.opened.notified() => {}
-                    () = sleep(self.limit.saturating_sub(arrived.elapsed())) => {}
+                    () = self.await_limit(arrived) => {}
                 }
             }
             match self.decide(arrived) {
@@ -55,6 +55,16 @@ impl Bypass {
                 Action::Hold => sleep(RETRY).await,
             }
         }
+    }
+
+    /// After a crash, a start keeps the rows of a response that has passed, but only the files that were synced. So
+    /// the sync begins before the gate opens.
+    async fn await_limit(&self, arrived: Instant) {
+        sleep((self.limit / 2).saturating_sub(arrived.elapsed())).await;
+        if let Some(files) = &self.captures.files {
+            files.sync_deletions();
+        }
+        sleep(self.limit.saturating_sub(arrived.elapsed())).await;
     }
 
     fn decide(self: &Arc<Self>, arrived: Instant) -> Action {
@@ -85,7 +95,7 @@ impl Bypass {
         action
     }
 
-    /// It does without the driver's lock, which an outage can hold.
+    /// It does without the driver's lock, because it runs on the event loop.
     fn standing(&self) -> Standing {
         let (view, databases) = (self.captures.view(), self.captures.list());
         if view.failure.is_some() || view.has_ended || databases.iter().any(|it| it.capture.has_lost_stream()) {

@@ -77,6 +77,28 @@ fn crash_after_an_outage_keeps_rows_edits_and_deletions() {
     assert_eq!(read(&place, "copy/shrunk").unwrap(), "1");
 }
 
+/// The sync began only as the gate opened, so a crash right after that kept the rows and reverted their files.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn crash_as_the_gate_opens_keeps_rows_and_edits() {
+    let mut place = Place::new(Kind::Server);
+    write(&place, "data/page", "old");
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/ --gate-max-wait 4s");
+    super::busy::await_protection(&place);
+    // A request that fails would start a sync too.
+    place.server().pause();
+    write(&place, "data/page", "new");
+    stock_write(&place.path("data/app.db"), &insert(2));
+    confirm(&gated);
+    drop(gated);
+    reboot(&place);
+    place.set_down(true);
+    place.set_down(false);
+    assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1,2\n");
+    assert_eq!(read(&place, "data/page").unwrap(), "new");
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn deletions_after_a_start_in_an_outage_outlast_a_kill() {

@@ -3,6 +3,7 @@
 use crate::driver::{Driver, Host as _};
 use crate::error::{Error, Result};
 use crate::files::{HANDOVER_SILENCE, Members, Membership, Running};
+use crate::links::Links;
 use crate::machine::{Decision, Input, Member, Origin, TICK_MS};
 use crate::member::successors::{self, Root};
 use crate::member::{Database, Launcher, Registry};
@@ -15,6 +16,7 @@ use crate::verdict;
 use highwater_base::Lock as _;
 use highwater_client::code::{Class, Coded as _};
 use highwater_sqlite::capture::{Capture, Condition, DirectoryStream};
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -46,6 +48,7 @@ pub(crate) struct Captures {
     stream: Option<Arc<DirectoryStream>>,
     pub ownerships: Vec<Arc<Ownership>>,
     pub files: Option<Running>,
+    pub links: Links,
     roster: Option<Mutex<Roster>>,
     /// When the idle check of `stream` began, while it runs.
     asked_at: Mutex<Option<Instant>>,
@@ -54,13 +57,14 @@ pub(crate) struct Captures {
 
 impl Captures {
     /// Follows the members until [`Self::close`]. `alarms` is the other end of the launcher's.
-    pub fn follow(ready: Ready, launcher: Launcher, alarms: Receiver<()>) -> Result<Arc<Self>> {
+    pub fn follow(ready: Ready, launcher: Launcher, links: Links, alarms: Receiver<()>) -> Result<Arc<Self>> {
         let retention = launcher.setup.retention;
         if let Some(tree) = &ready.tree {
             launcher.registry.root.get_or_init(|| Root::at(&tree.root));
         }
         let captures = Arc::new(Self {
             files: ready.files.as_ref().map(Running::new),
+            links,
             registry: launcher.registry.clone(),
             driver: Mutex::new(Driver::new(ready.tree, launcher)),
             view: Mutex::default(),
@@ -94,6 +98,11 @@ impl Captures {
 
     pub fn list(&self) -> Vec<Arc<Database>> {
         self.registry.databases.locked().clone()
+    }
+
+    /// The members that have left, and may still be sending.
+    pub fn list_left(&self) -> Vec<Arc<Database>> {
+        self.registry.list_left()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -212,6 +221,8 @@ impl Captures {
                 files.check_stream(self.list().iter().any(|database| database.name.is_in_directory()));
             }
             self.record_transfers();
+            // For its warning.
+            drop(self.links.check());
             self.await_next_report();
         }
     }
@@ -309,17 +320,23 @@ impl Captures {
 
     /// The last list, which has every database that the program has created.
     pub fn close(&self) -> Vec<Arc<Database>> {
+        self.registry.is_closing.store(true, SeqCst);
         self.step(Input::Close);
         self.driver.locked().host.leftovers.remove_all();
         let _reporting = self.registry.reporting.locked();
         self.list()
     }
 
+    /// After [`Self::close`], waits for the last commits of the members that have left.
+    pub fn conclude_ends(&self) {
+        self.driver.locked().host.conclude_all();
+    }
+
     /// After [`Self::close`], starts the capture of a database again if its end has found its mirror lost.
     pub fn restart_if_mirror_is_lost(&self, database: &Arc<Database>) -> Result<Option<Arc<Database>>> {
         let host = &mut self.driver.locked().host;
         let is_lost = database.name.is_in_directory() && database.capture.has_lost_mirror() && !host.is_stopping;
-        if !is_lost || !host.remove_if_deleted(database)? {
+        if !is_lost || !host.remove_if_deleted(database) {
             return Ok(None);
         }
         host.await_folders(&[database.name.file.clone()].into());
@@ -407,9 +424,14 @@ fn await_all(
     timeout: Duration,
     files: Option<&Running>,
 ) -> Option<Member<Arc<Database>>> {
+    let (left, members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.has_left);
     // All tickets first, so that the databases replicate at the same time.
     let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket_for_response()));
     Capture::send_together(members.iter().map(|member| &member.handle.capture).zip(tickets.iter().copied()));
+    // The successor of such a member waits for it, and so would show no progress.
+    if let Some(member) = left.into_iter().find(|member| !member.handle.capture.await_end(timeout)) {
+        return Some(member);
+    }
     for (member, ticket) in members.into_iter().zip(tickets) {
         let is_replicated = loop {
             let progress = || files.map(|files| files.barrier().progress());

@@ -25,8 +25,11 @@ pub(crate) trait Host {
     fn keep_awake(&mut self, _member: &Self::Handle, _is_watched: bool) {}
     /// Returns whether it may go on sleeping.
     fn check_sleep(&mut self, member: &Self::Handle) -> bool;
-    /// Ends its capture if its file has left its name, and is closed. Returns whether it did.
-    fn remove_if_deleted(&mut self, member: &Self::Handle) -> Result<bool>;
+    /// Begins the end of its capture if its file has left its name, and is closed. Returns whether it did. It waits for
+    /// no request.
+    fn remove_if_deleted(&mut self, member: &Self::Handle) -> bool;
+    /// Completes that end, unless it is still sending. Returns whether it is complete.
+    fn conclude(&mut self, member: &Self::Handle) -> bool;
     /// Whether even an empty file under the name of this removed member continues its stream.
     fn has_freed_name(&self, _member: &Self::Handle) -> bool {
         false
@@ -99,7 +102,7 @@ impl<F: Files, H: Host> Driver<F, H> {
                 None
             }
             (Output::RemoveIfDeleted(member), Some(tree)) => {
-                let is_removed = host.remove_if_deleted(&member.handle)?;
+                let is_removed = host.remove_if_deleted(&member.handle);
                 // Another file may have its name, and no further event would show that.
                 if is_removed {
                     tree.revisited.insert(member.file.clone());
@@ -111,6 +114,7 @@ impl<F: Files, H: Host> Driver<F, H> {
                 }
                 is_removed.then_some(Input::Removed(member.file))
             }
+            (Output::Conclude(member), _) => host.conclude(&member.handle).then_some(Input::Concluded(member.id)),
             (Output::AwaitFolders(files), _) => {
                 host.await_folders(&files);
                 None

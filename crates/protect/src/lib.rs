@@ -41,6 +41,7 @@ mod finishing;
 mod gate;
 pub mod inventory;
 mod leftovers;
+mod links;
 mod machine;
 mod member;
 mod metrics;

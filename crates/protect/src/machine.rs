@@ -3,8 +3,11 @@
 //! A *member* is a database that is being captured. In a directory, members come and go while the program runs. An idle
 //! one *sleeps*: it has no threads, and responses do not wait for it, until one of its files changes.
 //!
+//! A member whose database is deleted, renamed or replaced *leaves* at once, so that an outage delays no other change.
+//! It sends its last commits beside the machine, and is then *concluded*.
+//!
 //! A *round* is a group of responses that the gate holds. It examines the directory, waits for the members that are
-//! awake, and, if one of them is new, for proof that no other machine has started.
+//! awake or have left, and, if one of them is new, for proof that no other machine has started.
 
 use crate::config::DATABASES_MAX;
 use crate::error::Error;
@@ -36,6 +39,8 @@ pub(crate) struct Member<H> {
     pub id: u64,
     pub file: PathBuf,
     pub origin: Origin,
+    /// A round waits for its end, and takes no ticket.
+    pub has_left: bool,
     pub handle: H,
 }
 
@@ -82,6 +87,8 @@ pub(crate) enum Input<H> {
     Examined(Purpose, Changes),
     Settled(Purpose),
     Removed(PathBuf),
+    /// The end of the member with this ID is complete.
+    Concluded(u64),
     /// A new database cannot join before the directory is examined again.
     Vanished,
     /// A new database cannot join until its disk has more space. Each examination finds it again.
@@ -109,6 +116,8 @@ pub(crate) enum Output<H> {
     Wake(Member<H>),
     /// Results in `Removed` if its file is gone and closed.
     RemoveIfDeleted(Member<H>),
+    /// Results in `Concluded` if this member that has left has nothing more to send.
+    Conclude(Member<H>),
     /// Precedes the starts of these files, because each start changes a folder and would prolong the next wait.
     AwaitFolders(BTreeSet<PathBuf>),
     /// Results in `Joined`, `Vanished` or `Postponed`.
@@ -149,6 +158,8 @@ pub(crate) struct Machine<H> {
     asleep: BTreeSet<PathBuf>,
     /// Members that have stopped, perhaps only because the program is deleting them.
     stopped: BTreeMap<PathBuf, Stop>,
+    /// The members that have left and are not concluded, the oldest first.
+    left: Vec<Member<H>>,
     joined: u64,
     /// How many databases the program has created, and how many of them a response has confirmed.
     created: u64,
@@ -173,6 +184,7 @@ impl<H: Clone> Machine<H> {
             awake: BTreeSet::new(),
             asleep: BTreeSet::new(),
             stopped: BTreeMap::new(),
+            left: Vec::new(),
             joined: 0,
             created: 0,
             confirmed: 0,
@@ -216,7 +228,7 @@ impl<H: Clone> Machine<H> {
 
     /// Whether a round needs nothing but an unchanged directory and members without pending commits.
     pub fn may_release_at_once(&self) -> bool {
-        self.is_open() && self.confirmed == self.created && self.postponed.is_empty()
+        self.is_open() && self.confirmed == self.created && self.postponed.is_empty() && self.left.is_empty()
     }
 
     fn is_open(&self) -> bool {
@@ -231,8 +243,10 @@ impl<H: Clone> Machine<H> {
             Input::Tick | Input::Close => Vec::new(),
             Input::Responses | Input::Replicated(..) | Input::Owned(..) if !self.is_open() => decide(Decision::Reset),
             Input::Responses => self.examine(now_ms, Purpose::Round),
+            Input::Replicated(_, Some(Member { has_left: true, .. })) => decide(Decision::Reset),
             Input::Replicated(_, Some(Member { id, file, .. })) => self.examine(now_ms, Purpose::Retry { id, file }),
-            Input::Replicated(round, None) => decide(self.after_replication(round)),
+            // A rename is recorded with the final end of its old stream, which only its conclusion notes.
+            Input::Replicated(round, None) => self.conclude().chain(decide(self.after_replication(round))).collect(),
             Input::Owned(_, false) => decide(Decision::Reset),
             Input::Owned(round, true) => {
                 self.confirmed = self.confirmed.max(round.created);
@@ -242,6 +256,10 @@ impl<H: Clone> Machine<H> {
             Input::Examined(purpose, changes) => self.apply(purpose, changes),
             Input::Settled(purpose) => self.settle(now_ms, purpose),
             Input::Removed(file) => self.remove(&file),
+            Input::Concluded(id) => {
+                self.left.retain(|member| member.id != id);
+                Vec::new()
+            }
             Input::Vanished => {
                 self.has_removed = true;
                 Vec::new()
@@ -285,7 +303,7 @@ impl<H: Clone> Machine<H> {
 
     fn apply(&mut self, purpose: Purpose, changes: Changes) -> Vec<Output<H>> {
         self.postponed.clear();
-        let mut outputs = Vec::new();
+        let mut outputs = Vec::from_iter(self.conclude());
         for file in changes.touched {
             outputs.extend(self.wake(file));
         }
@@ -303,6 +321,10 @@ impl<H: Clone> Machine<H> {
         outputs
     }
 
+    fn conclude(&self) -> impl Iterator<Item = Output<H>> {
+        self.left.iter().cloned().map(Output::Conclude)
+    }
+
     /// Continues after the members have been brought up to date.
     fn settle(&mut self, now_ms: u64, purpose: Purpose) -> Vec<Output<H>> {
         // The member may have been renamed after the examination, and its commits are then under the new name.
@@ -314,9 +336,10 @@ impl<H: Clone> Machine<H> {
             Purpose::Tick => self.tick(now_ms),
             Purpose::Retry { id, file } if self.is_member(id, &file) => decide(Decision::Reset),
             Purpose::Round | Purpose::Retry { .. } if !self.postponed.is_empty() => decide(Decision::AwaitSpace),
-            // A database that the program has deleted meanwhile needs no confirmation.
+            // Of a database that the program has deleted meanwhile, only the commits that were logged are awaited.
             Purpose::Round | Purpose::Retry { .. } => {
-                decide(Decision::AwaitReplication(Round { created: self.created }, self.awake().cloned().collect()))
+                let awaited = self.left.iter().chain(self.awake()).cloned().collect();
+                decide(Decision::AwaitReplication(Round { created: self.created }, awaited))
             }
             Purpose::Close => {
                 self.has_ended = true;
@@ -363,7 +386,8 @@ impl<H: Clone> Machine<H> {
         self.joined += 1;
         self.created += u64::from(origin == Origin::Created);
         self.awake.insert(file.clone());
-        let earlier = self.members.insert(file.clone(), Member { id: self.joined, file, origin, handle });
+        let member = Member { id: self.joined, file: file.clone(), origin, has_left: false, handle };
+        let earlier = self.members.insert(file, member);
         assert!(earlier.is_none(), "a file has one capture");
         Vec::new()
     }
@@ -371,7 +395,7 @@ impl<H: Clone> Machine<H> {
     fn remove(&mut self, file: &PathBuf) -> Vec<Output<H>> {
         let was_awake = self.awake.remove(file);
         assert!(was_awake, "a deletion wakes its member");
-        self.members.remove(file);
+        self.left.extend(self.members.remove(file).map(|member| Member { has_left: true, ..member }));
         self.stopped.remove(file);
         self.has_removed = true;
         Vec::new()

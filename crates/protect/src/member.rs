@@ -1,27 +1,28 @@
 //! Starts and ends the captures of real files.
 
+mod leaving;
 pub(crate) mod successors;
 
 use crate::arrival;
 use crate::driver::Host;
 use crate::error::{Error, Result};
 use crate::inventory::DirectoryRecord;
-use crate::leftovers::{Leftovers, is_surrounded_by_changes};
+use crate::leftovers::Leftovers;
 use crate::names::stream_url;
 use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
 use crate::rotation::Rotations;
-use crate::tree::classify::{has_no_place_for_folder, has_stream, is_database};
+use crate::tree::classify::{has_no_place_for_folder, has_stream};
 use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
 use crate::words::warn_of_default_window;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Capture, Condition, Departure, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference,
-    key_flag, quoted,
+    Capture, Condition, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference,
 };
 use highwater_sqlite::engine::Layout;
+use leaving::Left;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,11 +30,6 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::time::{Duration, Instant};
 use successors::Root;
-
-/// A program that moves or deletes a database does so file by file, and fails if capture removes one first.
-const REMOVAL_PAUSE: Duration = Duration::from_millis(50);
-/// It may also close the database only afterwards, as by starting itself again.
-const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A database and its stream.
 #[derive(Clone)]
@@ -113,7 +109,7 @@ impl Database {
         Watcher::IS_EXACT && self.capture.watched_paths()[0] == self.name.file
     }
 
-    /// Whether the program has closed it, and deleted or renamed it. Its last commits may wait out an outage.
+    /// Whether the program has closed it, and deleted or renamed it.
     pub fn is_departing(&self) -> bool {
         self.name.is_in_directory() && self.capture.has_left() && self.capture.is_closed()
     }
@@ -134,11 +130,15 @@ impl Captured for Database {
     }
 }
 
-/// The members as other threads see them. The driver's own lock can be held for a whole timeout.
+/// The members as other threads see them. The driver's own lock can be held while a folder is being copied.
 #[derive(Default)]
 pub(crate) struct Registry {
     /// In the order of their starts.
     pub databases: Mutex<Vec<Arc<Database>>>,
+    /// The members that have left, until they are concluded.
+    pub left: Mutex<Vec<Left>>,
+    /// The program has ended, so those wait no longer than the timeout.
+    pub is_closing: AtomicBool,
     /// Held during a report to the server, so that none follows the close of one of its databases.
     pub reporting: Mutex<()>,
     /// Held while successors are recorded, so that no record overwrites the state of a successor's own capture.
@@ -160,6 +160,10 @@ impl Registry {
     /// The members that a move or a copy of their folder could have brought to `file`.
     fn namesakes(&self, file: &Path) -> Vec<Arc<Database>> {
         self.databases.locked().iter().filter(|it| it.name.file.file_name() == file.file_name()).cloned().collect()
+    }
+
+    pub fn list_left(&self) -> Vec<Arc<Database>> {
+        self.left.locked().iter().map(|left| left.database.clone()).collect()
     }
 
     fn remove(&self, database: &Arc<Database>) {
@@ -187,7 +191,7 @@ pub(crate) struct Launcher {
     pub setup: Setup,
     pub directory: Option<Directory>,
     pub registry: Arc<Registry>,
-    /// Signals that a database has a [`Database::stop_reason`].
+    /// Signals that a database has a [`Database::stop_reason`], or can be concluded.
     pub alarm: Sender<()>,
     pub stop_program: Box<dyn Fn() + Send + Sync>,
     pub is_stopping: bool,
@@ -257,47 +261,6 @@ impl Launcher {
         let mut old_names = self.registry.renames.old_names_of(&name.file);
         old_names.remove(&name.relative);
         old_names
-    }
-
-    fn record_departure(&self, database: &Database) {
-        let (Named { url, file, .. }, commit) = (&database.name, database.capture.acknowledged_commit());
-        self.registry.departed.locked().push(file.clone());
-        if commit > 0 && !file.exists() {
-            let command =
-                format!("highwater db restore {} restored.db --commit {commit}{}", quoted(url), key_flag(url));
-            log!("{} was deleted or renamed. Within the retention window, `{command}` restores it", file.display());
-        }
-    }
-
-    /// Whether a removal has just ended. The next one shares its pause and its record of the successors.
-    fn is_in_batch(&self) -> bool {
-        self.paused_at.is_some_and(|at| at.elapsed() < REMOVAL_PAUSE)
-    }
-
-    /// Whether its capture can end while the program goes on.
-    fn await_removal(&self, database: &Database) -> bool {
-        let capture = &database.capture;
-        // What replaces a database that was lost while open must not replace its stream's too.
-        if self.is_stopping || !database.name.is_in_directory() {
-            return capture.is_deleted();
-        }
-        let is_covered = |file: &Path| self.directory.as_ref().is_some_and(|directory| directory.covers(file));
-        let has_successor = capture.hand_over_after_move(is_covered) || capture.await_overwriting();
-        if !has_successor && !capture.has_left() {
-            return false;
-        }
-        if !self.is_in_batch() {
-            std::thread::sleep(REMOVAL_PAUSE);
-        }
-        // Any connection is then to the new database.
-        if has_successor {
-            return true;
-        }
-        let started = Instant::now();
-        while !capture.is_closed() && started.elapsed() < CLOSE_TIMEOUT {
-            std::thread::sleep(REMOVAL_PAUSE);
-        }
-        capture.is_closed()
     }
 }
 
@@ -371,73 +334,16 @@ impl Host for Launcher {
         database.capture.check_sleep()
     }
 
-    fn remove_if_deleted(&mut self, database: &Arc<Database>) -> Result<bool> {
+    fn remove_if_deleted(&mut self, database: &Arc<Database>) -> bool {
         let is_removed = self.await_removal(database);
-        if !is_removed {
-            return Ok(false);
+        if is_removed {
+            self.begin_end(database);
         }
-        let _reporting = self.registry.reporting.locked();
-        // Before the end of its capture, which changes the folder too.
-        let is_busy = is_surrounded_by_changes(&database.name.file);
-        if !self.is_in_batch() {
-            successors::record_all(&self.registry);
-        }
-        let is_urgent =
-            || self.directory.as_ref().is_some_and(|it| successors::awaits_join(&self.registry, it, database));
-        let finish = || database.capture.finish_leaving_folder(&is_urgent);
-        if let Some(folder) = successors::record_during(&self.registry, database, finish) {
-            self.leftovers.add(&database.name.file, folder);
-        }
-        if !is_busy {
-            self.leftovers.remove_now(&database.name.file);
-        }
-        self.registry.remove(database);
-        self.paused_at = Some(Instant::now());
-        if let Some((directory, path)) = self.directory.as_ref().zip(database.capture.current_path())
-            && let Ok(new) = directory.name(&path)
-        {
-            self.registry.rotations.note_move(&database.name.relative, &new.relative);
-        }
-        let departure = database.capture.departure().filter(|_| database.name.is_in_directory());
-        if !database.name.file.exists()
-            && departure.as_ref().is_some_and(Departure::may_be_rename)
-            && let Some((directory, path)) = self.directory.as_ref().zip(database.capture.current_path())
-            && directory.covers(&path)
-        {
-            database.capture.set_unsent_commits_aside();
-        }
-        // A file that cannot be examined was not deleted.
-        let is_gone =
-            database.name.file.symlink_metadata().err().is_none_or(|error| crate::tree::classify::is_gone(&error));
-        if self.registry.files.get().is_some() && database.name.is_in_directory() && is_gone {
-            self.record_departure(database);
-            return Ok(true);
-        }
-        let Named { url, file, relative, .. } = &database.name;
-        if let Some(departure) = departure {
-            if !file.exists() {
-                self.registry.renames.note_vacancy(relative, departure.end);
-            }
-            self.registry.renames.note_departure(relative, departure);
-        }
-        // A start that failed may have left a stream without a database.
-        let is_blank = database.capture.has_freed_name() && file.metadata().is_ok_and(|it| it.len() == 0);
-        if self.directory.as_ref().is_some_and(|directory| directory.is_alias(file)) {
-            log!("warning: {} is now reached through a symbolic link, which another machine lacks", file.display());
-        } else if database.capture.has_existed() && !is_blank && !is_database(&OsFiles::default(), file) {
-            if file.is_file() {
-                log!("{} is no longer a complete database. Its stream keeps the last one", file.display());
-                return Ok(true);
-            }
-            log!(
-                "{} was deleted or renamed. The next start restores it, unless it is replicated under a new name, or you \
-                 run `highwater db delete {}{}`",
-                file.display(),
-                quoted(url),
-                key_flag(url)
-            );
-        }
-        Ok(true)
+        is_removed
+    }
+
+    fn conclude(&mut self, database: &Arc<Database>) -> bool {
+        self.conclude_within(database, Duration::ZERO)
     }
 
     fn has_freed_name(&self, database: &Arc<Database>) -> bool {

@@ -9,9 +9,10 @@ use axum::http::{StatusCode, header};
 use axum::routing::get;
 use highwater_base::{Lock as _, Millis};
 use highwater_client::code::{Code, Coded as _};
-use highwater_sqlite::capture::Condition;
+use highwater_sqlite::capture::{Condition, Health};
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
+use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
@@ -96,16 +97,21 @@ impl Summary {
         } else if list.is_empty() && summary.files == 0 {
             summary.add(Condition::coded(Code::DatabaseMissing, "the directory has no database"));
         }
-        for database in list {
+        // The condition of a database that has left explains why its successor waits.
+        for database in captures.list_left() {
             let health = database.capture.health();
-            summary.pending_commits += health.pending_commits;
-            summary.oldest_pending_s = summary.oldest_pending_s.max(health.oldest_pending.as_secs_f64());
-            if let Some(mut condition) = verdict::of_health(health) {
-                condition.message = format!("{}: {}", database.name.file.display(), condition.message);
-                summary.add(condition);
+            if health.pending_commits > 0 {
+                summary.add_database(&database.name.file, &health, health.cause.clone());
             }
         }
-        for condition in view.gap.into_iter().chain(captures.files.as_ref().and_then(Running::condition)) {
+        for database in list {
+            let health = database.capture.health();
+            summary.add_database(&database.name.file, &health, verdict::of_health(health.clone()));
+        }
+        for condition in [captures.links.check(), view.gap, captures.files.as_ref().and_then(Running::condition)]
+            .into_iter()
+            .flatten()
+        {
             summary.add(condition);
         }
         if let Some(since) = *waits.open_since.locked() {
@@ -113,6 +119,15 @@ impl Summary {
             summary.add(Condition::of_open_gate(since, summary.pending_commits, cause));
         }
         summary
+    }
+
+    fn add_database(&mut self, file: &Path, health: &Health, condition: Option<Condition>) {
+        self.pending_commits += health.pending_commits;
+        self.oldest_pending_s = self.oldest_pending_s.max(health.oldest_pending.as_secs_f64());
+        if let Some(mut condition) = condition {
+            condition.message = format!("{}: {}", file.display(), condition.message);
+            self.add(condition);
+        }
     }
 
     fn add(&mut self, condition: Condition) {

@@ -5,6 +5,7 @@ use crate::config::{Catalog, Config, Target};
 use crate::error::Error;
 use crate::finishing::finish_all;
 use crate::gate::Gates;
+use crate::links::Links;
 use crate::member::{Database, Directory, Launcher};
 use crate::metrics::{self, Waits};
 use crate::notices;
@@ -72,6 +73,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
     let mark_before_creation = Starting::mark(&config.path);
     let checked = start::check(config, catalog)?;
     let mark = mark_before_creation.or_else(|| Starting::mark(&config.path));
+    let links = Links::of(config);
     let gates = Gates::bind(config)?;
     let monitoring = config.metrics.map(metrics::bind).transpose()?;
     let (directory, missed_paths) = (checked.directory.clone(), checked.missed_paths.clone());
@@ -93,7 +95,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         stop_program: Box::new(move || drop(stopped.send(End::CaptureStopped))),
     };
     let captures = match start::run(config, catalog, &launcher, checked) {
-        Ok(ready) => Captures::follow(ready, launcher, alarms)?,
+        Ok(ready) => Captures::follow(ready, launcher, links, alarms)?,
         Err(error) => {
             // The failed start is the error to report.
             let databases = launcher.registry.databases.locked();
@@ -195,7 +197,8 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     if databases.is_empty() && failure.is_none() && captures.files.is_none() {
         log!("{} has no database, so nothing was replicated; check its path and any --exclude", config.path.display());
     }
-    let has_gap = captures.view().gap.is_some() || databases.iter().any(|database| may_miss_commits(database));
+    let has_gap = captures.links.check().or(captures.view().gap).is_some()
+        || databases.iter().any(|database| may_miss_commits(database));
     captures.take_last_findings(&databases);
     let files = captures.files.as_ref().map_or(Ok(true), |files| files.finish(failure.as_ref()));
     let has_all_files = files == Ok(true);
@@ -250,6 +253,7 @@ fn finish(config: &Config, captures: &Captures, databases: &[Arc<Database>]) -> 
             *result = restarted.capture.finish();
         }
     }
+    captures.conclude_ends();
     results
 }
 

@@ -1,21 +1,16 @@
 //! Records on this disk which files have taken the names of members.
 //!
-//! A start sets aside a file that has replaced a database unseen, and brings the old rows back. Members end one at a
-//! time, and each end can wait out an outage. So the record covers all of them before the first end, and during each.
-//! A file without a capture folder has no place for a record, and so the end of the member that it follows
-//! does not wait.
+//! A start sets aside a file that has replaced a database unseen, and brings the old rows back. Members leave one at a
+//! time, so the record covers all of them before the first does.
 
-use super::{Database, Directory, Registry};
+use super::{Database, Registry};
 use crate::inventory::DirectoryRecord;
-use crate::machine::TICK_MS;
-use crate::tree::classify::{CAPTURE_SUFFIX, is_database, with_suffix};
+use crate::tree::classify::{CAPTURE_SUFFIX, with_suffix};
 use crate::tree::files::{Files as _, OsFiles};
 use highwater_base::Lock as _;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::mpsc::{RecvTimeoutError, channel};
-use std::time::Duration;
 
 /// The members whose files have been renamed, by their new paths.
 type Moved = BTreeMap<PathBuf, Arc<Database>>;
@@ -62,39 +57,9 @@ fn has_state(file: &Path) -> bool {
     with_suffix(file, CAPTURE_SUFFIX).join("state.json").exists()
 }
 
-/// Whether the program has renamed this member, or has replaced it together with its folder. Only the join of that file
-/// records it, and until then a start after a kill would restore the old name, or refuse the new file.
-pub(crate) fn awaits_join(registry: &Registry, directory: &Directory, member: &Database) -> bool {
-    let file = &member.name.file;
-    let is_member = |path: &Path| registry.databases.locked().iter().any(|it| it.name.file == path);
-    // The file has the unsent commits, unless it has left its `-wal` behind.
-    let is_renamed = member.capture.departure().is_some_and(|departure| departure.may_be_rename())
-        && member.capture.current_path().is_some_and(|new| directory.covers(&new) && !is_member(&new));
-    let has_new_folder = || {
-        member.capture.current_path().is_none()
-            && member.is_departing()
-            && !has_state(file)
-            && is_database(&OsFiles::default(), file)
-    };
-    registry.root.get().is_some_and(Root::is_in_place) && (is_renamed || has_new_folder())
-}
-
-/// Runs `end`, which ends the capture of `database`, and records what the program replaces meanwhile.
-pub(crate) fn record_during<T>(registry: &Registry, database: &Database, end: impl FnOnce() -> T) -> T {
-    record_old_names(registry, database, &moved_members(registry));
-    let (running, ended) = channel::<()>();
-    let follow = move || {
-        while ended.recv_timeout(Duration::from_millis(TICK_MS)) == Err(RecvTimeoutError::Timeout) {
-            record_all(registry);
-        }
-    };
-    std::thread::scope(|scope| {
-        // Without a thread, each successor is recorded when its member ends.
-        drop(std::thread::Builder::new().name("successors".into()).spawn_scoped(scope, follow));
-        let result = end();
-        drop(running);
-        result
-    })
+/// Records where the file has come from that has replaced this member, if that was another member's.
+pub(super) fn record_origin(registry: &Registry, replaced: &Database) {
+    record_old_names(registry, replaced, &moved_members(registry));
 }
 
 fn moved_members(registry: &Registry) -> Moved {

@@ -82,7 +82,11 @@ pub(super) struct Capture {
     /// `None` if the file was gone at the start.
     pub inode: Option<usize>,
     pub is_asleep: bool,
+    /// It logs no further row, and sends those that it has.
+    pub has_left: bool,
     pub stop: Option<Error>,
+    /// Its stream takes nothing more from it.
+    pub is_fenced: bool,
     log: Log,
     stream: Stream,
     /// `None` until the stream has been created.
@@ -97,7 +101,9 @@ impl Capture {
             file: file.to_owned(),
             inode: disk.files.get(file).copied(),
             is_asleep: false,
+            has_left: false,
             stop: None,
+            is_fenced: false,
             log: Log::default(),
             stream: open(store, file, seed),
             replicator: None,
@@ -134,17 +140,33 @@ impl Capture {
         self.stop.is_none() && self.progress().acknowledged_lsn == self.ticket(disk)
     }
 
+    /// Whether it has left, and will send nothing more.
+    pub fn has_ended(&self) -> bool {
+        self.has_left && (self.is_fenced || self.progress().acknowledged_lsn == self.log.0.len() as u64)
+    }
+
+    pub fn logged_rows(&self) -> &[u64] {
+        &self.log.0
+    }
+
     pub fn fail(&mut self, code: &str) {
         self.stop.get_or_insert(Error::Capture(Condition::new(code, self.file.display())));
     }
 
+    fn fence(&mut self, code: &str) {
+        self.is_fenced = true;
+        self.fail(code);
+    }
+
     /// Logs the new rows, and sends at most one request.
     pub fn run(&mut self, disk: &Disk, now_ms: u64) {
-        if self.is_asleep || self.stop.is_some() {
+        if self.is_asleep || self.has_ended() || (self.stop.is_some() && !self.has_left) {
             return;
         }
-        let Some(rows) = self.rows(disk) else { return self.fail("file_replaced") };
-        self.log.0.clone_from(rows);
+        if !self.has_left {
+            let Some(rows) = self.rows(disk) else { return self.fail("file_replaced") };
+            self.log.0.clone_from(rows);
+        }
         if self.replicator.is_none() {
             return self.bind();
         }
@@ -154,7 +176,7 @@ impl Capture {
         while let Some(action) = self.actions.pop_front() {
             match action {
                 Action::Send(request) => return self.send(&request, now_ms),
-                Action::Stop(reason) => self.fail(reason.code.as_str()),
+                Action::Stop(reason) => self.fence(reason.code.as_str()),
                 // No process is restarted, so nothing needs to be saved.
                 _ => {}
             }
@@ -167,7 +189,7 @@ impl Capture {
         let found = self.stream.head().1;
         let Some((identity, head)) = found.identity.zip(found.answer.done()) else { return };
         if head.next > Offset(0) {
-            return self.fail("not_empty");
+            return self.fence("not_empty");
         }
         let start = Start {
             incarnation: head.incarnation,

@@ -35,6 +35,8 @@ fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
         "sleep",
         "wake",
         "remove",
+        "still sending",
+        "conclude",
         "release at once",
         "release",
         "reset",

@@ -15,7 +15,7 @@ use highwater_base::Random as _;
 use highwater_client::code::Code;
 use highwater_objects::memory::{Conditions, MemoryStore};
 use highwater_sqlite::capture::Condition;
-use highwater_sqlite::capture::hold::{self, Hold};
+use highwater_sqlite::capture::hold::{self, Hold, Progress};
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -33,6 +33,8 @@ const PRIVATE_FILES: [&str; 5] = ["-wal", "-shm", "-capture/lock", "-capture/sta
 pub(super) enum Violation {
     /// A response passed a commit that a restore would lack.
     UnreplicatedCommit(PathBuf),
+    /// A response passed a deletion, and the history lacks a commit that was logged before it.
+    IncompleteHistory(PathBuf),
     /// A response confirmed a database that the machine which has taken over does not know.
     ConfirmedAfterTakeover(PathBuf),
     /// It is neither protected, excluded nor reported.
@@ -59,6 +61,8 @@ struct SimulatedHost {
     is_stopped: bool,
     /// No capture folder can be created.
     is_disk_full: bool,
+    /// Every capture that has left.
+    left: Vec<Handle>,
     trace: Vec<&'static str>,
 }
 
@@ -93,10 +97,10 @@ impl Host for SimulatedHost {
         self.has_nothing_pending(capture)
     }
 
-    fn remove_if_deleted(&mut self, capture: &Handle) -> Result<bool> {
-        let (mut disk, mut capture) = (self.disk.borrow_mut(), capture.borrow_mut());
+    fn remove_if_deleted(&mut self, handle: &Handle) -> bool {
+        let (mut disk, mut capture) = (self.disk.borrow_mut(), handle.borrow_mut());
         if capture.inode.is_some_and(|inode| disk.inodes[inode].is_open) {
-            return Ok(false);
+            return false;
         }
         // The program does not wait for the driver.
         if self.program.chance(10) {
@@ -104,14 +108,22 @@ impl Host for SimulatedHost {
             self.program.rename(&mut disk, &capture.file);
         }
         if disk.files.contains_key(&capture.file) {
-            return Ok(false);
+            return false;
         }
         for suffix in PRIVATE_FILES {
             disk.unlink(&with_suffix(&capture.file, suffix));
         }
         capture.fail("file_replaced");
+        capture.has_left = true;
+        self.left.push(handle.clone());
         self.trace.push("remove");
-        Ok(true)
+        true
+    }
+
+    fn conclude(&mut self, capture: &Handle) -> bool {
+        let has_ended = capture.borrow().has_ended();
+        self.trace.push(if has_ended { "conclude" } else { "still sending" });
+        has_ended
     }
 
     fn has_nothing_pending(&self, capture: &Handle) -> bool {
@@ -124,8 +136,14 @@ impl Host for SimulatedHost {
     }
 }
 
-/// The rows that each database had when the program responded.
-type Shown = Vec<(usize, Vec<u64>)>;
+/// What had happened when the program responded.
+#[derive(Clone)]
+struct Shown {
+    /// The rows of each database, by its inode.
+    rows: Vec<(usize, Vec<u64>)>,
+    /// How many captures had left.
+    left: usize,
+}
 
 /// Who waits for a round.
 enum Waiter {
@@ -188,6 +206,7 @@ impl World {
             program,
             is_stopped: false,
             is_disk_full: false,
+            left: Vec::new(),
             trace: Vec::new(),
         };
         let mut driver = Driver::new(Some(tree), host);
@@ -243,9 +262,10 @@ impl World {
         self.now_ms += TURN_MS;
         self.store.set_down(self.is_down);
         self.store.set_fault_percent(self.fault_percent);
-        for member in Vec::from_iter(self.driver.machine.members().values().cloned()) {
+        let members = self.driver.machine.members().values().map(|member| &member.handle);
+        for capture in Vec::from_iter(members.chain(&self.driver.host.left).cloned()) {
             if self.chance(70) {
-                member.handle.borrow_mut().run(&self.disk.borrow(), self.now_ms);
+                capture.borrow_mut().run(&self.disk.borrow(), self.now_ms);
             }
         }
         // The checks read it without faults.
@@ -276,7 +296,8 @@ impl World {
 
     fn respond(&mut self) -> Checked {
         let disk = self.disk.borrow();
-        let shown = Vec::from_iter(disk.files.values().filter_map(|inode| Some((*inode, disk.rows(*inode)?.clone()))));
+        let rows = Vec::from_iter(disk.files.values().filter_map(|inode| Some((*inode, disk.rows(*inode)?.clone()))));
+        let shown = Shown { rows, left: self.driver.host.left.len() };
         drop(disk);
         if self.driver.has_nothing_pending() {
             self.driver.host.trace.push("release at once");
@@ -318,7 +339,13 @@ impl World {
             }
         };
         while let Some((member, mut hold)) = holds.pop() {
-            let decision = hold.step(self.now_ms, member.handle.borrow().progress());
+            let decision = match member.handle.borrow() {
+                capture if member.has_left && capture.has_ended() => hold::Decision::Release,
+                capture if member.has_left => {
+                    hold.step(self.now_ms, Progress { is_stopped: false, ..capture.progress() })
+                }
+                capture => hold.step(self.now_ms, capture.progress()),
+            };
             match decision {
                 hold::Decision::Release => {}
                 hold::Decision::Reset => return self.step_round(waiter, Input::Replicated(round, Some(member))),
@@ -339,7 +366,12 @@ impl World {
 
     fn require_replicated(&self, shown: &Shown) -> Checked {
         let disk = self.disk.borrow();
-        for (inode, rows) in shown {
+        for capture in self.driver.host.left[..shown.left].iter().map(|capture| capture.borrow()) {
+            if !capture.is_fenced && !restore(&self.store, &capture.file).starts_with(capture.logged_rows()) {
+                return Err(Violation::IncompleteHistory(capture.file.clone()));
+            }
+        }
+        for (inode, rows) in &shown.rows {
             // The program has given up what it has deleted or overwritten since, or has kept outside protection.
             let Some(path) = disk.path_of(*inode) else { continue };
             let names = &disk.inodes[*inode].names;

@@ -5,8 +5,9 @@ use super::forms::await_verdict;
 use super::place::{Kind, Place};
 use super::site::{CREATE, ROWS};
 use crate::content::stock_write;
-use crate::fixture::free_port;
+use crate::fixture::{free_port, signal};
 use rusqlite::Connection;
+use rustix::process::Signal;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 
@@ -128,4 +129,31 @@ fn placeholder_that_is_written_through_a_hard_link_is_protected() {
     open.execute_batch(&format!("BEGIN; {CREATE}; COMMIT")).unwrap();
     confirm(&gated);
     assert_eq!(place.restored("URL/a.db"), "1");
+}
+
+/// The run called itself protected while the program wrote the link's new target.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn link_that_leads_elsewhere_during_the_run_ends_protection() {
+    for (path, targets) in [("link", ["old/a.db", "new/a.db"]), ("link/", ["old", "new"])] {
+        let place = Place::new(Kind::Folder);
+        for file in ["old/a.db", "new/a.db"] {
+            super::programs::create(&place, file, 1);
+        }
+        let point_at = |target| {
+            symlink(target, place.path("next")).unwrap();
+            fs::rename(place.path("next"), place.path("link")).unwrap();
+        };
+        point_at(targets[0]);
+        let port = free_port();
+        let running = place.sidecar(&format!("URL {path} --metrics {port}"));
+        for (target, is_protected) in [(targets[0], true), (targets[1], false), (targets[0], true), (targets[1], false)]
+        {
+            point_at(target);
+            await_verdict(&place, path, port, is_protected);
+        }
+        signal(&running.process, Signal::TERM);
+        assert!(!running.ends(0, "start again with --adopt").contains("all changes"));
+        place.sql(&format!("URL {path} --adopt"), "new/a.db", ROWS).ok();
+    }
 }

@@ -6,16 +6,19 @@ use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
 use crate::content::{stock, stock_write};
-use crate::fixture::{ProcessOutput, copy_folder, program, wait_for};
+use crate::fixture::{ProcessOutput, copy_folder, program, signal, wait_for};
+use rustix::process::Signal;
 use serde_json::Value;
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, SystemTime};
 
-/// Its capture is the first to end, and waits for its unsent commit.
+/// Its capture is the first to end, and has an unsent commit.
 const FIRST: &str = "data/a/log.db";
 const SECOND: &str = "data/b/log.db";
+/// With `--timeout-s 1`.
+const TWO_TIMEOUTS: Duration = Duration::from_secs(2);
 
 fn state(place: &Place, file: &str) -> Option<Value> {
     serde_json::from_slice(&fs::read(place.path(&format!("{file}-capture/state.json"))).ok()?).ok()
@@ -36,7 +39,8 @@ fn in_an_outage(flags: &str) -> (Place, Gated) {
     create(&place, SECOND, 2);
     // Its header is then newer than that of any new database, as in a file that has been in use.
     stock_write(&place.path(SECOND), "CREATE TABLE u (n)");
-    let gated = place.gated(&format!("URL data/ --timeout-s 600 {flags}"));
+    let timeout = if flags.contains("--timeout-s") { "" } else { "--timeout-s 600" };
+    let gated = place.gated(&format!("URL data/ {timeout} {flags}"));
     confirm(&gated);
     place.set_down(true);
     stock_write(&place.path(FIRST), &insert(3));
@@ -201,4 +205,133 @@ fn rename_in_a_short_outage_ends_protected() {
         assert_eq!(stock(&place.path("copy/a/new.db"), ROWS), "1,3\n", "{flags}");
         assert!(!place.path("copy/a/log.db").exists(), "{flags}");
     }
+}
+
+/// No member ended or joined while an earlier one was waiting for its unsent commit.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn end_that_waits_out_an_outage_delays_no_other_change() {
+    for is_rename in [true, false] {
+        let file = if is_rename { "b/new.db" } else { "b/log.db" };
+        let place = kill_after_join("", file, |place| {
+            fs::remove_file(place.path(FIRST)).unwrap();
+            create(place, FIRST, 7);
+            await_record(place, FIRST);
+            if is_rename {
+                fs::rename(place.path(SECOND), place.path("data/b/new.db")).unwrap();
+            } else {
+                fs::remove_dir_all(place.path("data/b")).unwrap();
+                create(place, SECOND, 8);
+            }
+        });
+        for folder in ["data", "elsewhere"].map(|folder| place.path(folder)) {
+            assert_eq!(stock(&folder.join("a/log.db"), ROWS), "7\n");
+            assert_eq!(stock(&folder.join(file), ROWS), if is_rename { "2\n" } else { "8\n" });
+            assert_eq!(folder.join("b/log.db").exists(), !is_rename);
+        }
+    }
+}
+
+/// Replaces [`FIRST`] twice, so that one database comes and goes while the first still has an unsent commit.
+fn replace_twice(place: &Place, gated: &mut Gated) {
+    for row in [6, 7] {
+        create(place, "import.db", row);
+        fs::rename(place.path("import.db"), place.path(FIRST)).unwrap();
+        await_record(place, FIRST);
+        wait_for("its capture to begin", || {
+            (gated.capture.log().matches("a/log.db to ").count() as u32 == row as u32 - 5).then_some(())
+        });
+    }
+}
+
+#[track_caller]
+fn assert_both_are_stored(place: &Place) {
+    assert_eq!(place.restored("URL/a/log.db"), "7");
+    place.run("db restore URL/a/log.db replaced.db --commit 2").ok();
+    assert_eq!(stock(&place.path("replaced.db"), ROWS), "1,3\n");
+    assert!(!place.path(&format!("{FIRST}-capture/mirror-highwater/lost")).exists());
+}
+
+/// The end gave up after the timeout, and its successor moved the unsent commit to `lost/`.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replaced_database_keeps_its_history_through_a_long_outage() {
+    for flags in ["", "--files"] {
+        let (mut place, mut gated) = in_an_outage(&format!("--timeout-s 1 {flags}"));
+        replace_twice(&place, &mut gated);
+        std::thread::sleep(TWO_TIMEOUTS);
+        place.run("db status data --check").fails(5, &["a/log.db"]);
+        place.set_down(false);
+        confirm(&gated);
+        drop(gated);
+        assert_both_are_stored(&place);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replacement_outlasts_a_restart_in_the_same_outage() {
+    for (stop, flags) in [(Signal::KILL, ""), (Signal::TERM, ""), (Signal::TERM, "--files")] {
+        let (mut place, mut gated) = in_an_outage(&format!("--timeout-s 1 {flags}"));
+        replace_twice(&place, &mut gated);
+        fs::write(place.path("data/upload"), "unsent").unwrap();
+        std::thread::sleep(TWO_TIMEOUTS);
+        signal(&gated.capture.process, stop);
+        if stop == Signal::TERM {
+            gated.capture.ends(5, "the next start sends both");
+        } else {
+            drop(gated);
+        }
+        let started = place.sql("URL data/ --timeout-s 1", FIRST, ROWS);
+        assert_eq!(started.stdout, b"7\n", "{}", started.stderr);
+        place.set_down(false);
+        place.run("protect URL data/ -- true").ok();
+        assert_both_are_stored(&place);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deleted_database_whose_stream_is_gone_holds_no_response_for_good() {
+    let place = Place::new(Kind::Server);
+    create(&place, FIRST, 1);
+    create(&place, SECOND, 2);
+    let mut gated = place.gated("URL data/ --timeout-s 1");
+    confirm(&gated);
+    place.run("db delete --yes URL/a/log.db").ok();
+    stock_write(&place.path(FIRST), &insert(3));
+    let status = || place.run(&format!("db status {FIRST} --json")).json();
+    wait_for("the commit to be logged", || (status()["commits"]["pending"] == 1).then_some(()));
+    fs::remove_file(place.path(FIRST)).unwrap();
+    gated.capture.wait_for("was deleted or renamed");
+    stock_write(&place.path(SECOND), &insert(4));
+    confirm(&gated);
+    assert_eq!(place.restored("URL/b/log.db"), "2,4");
+}
+
+/// The backup's mirror must not pass for the one that is still being sent.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_that_is_restored_in_an_outage_outlasts_a_kill() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, FIRST, 1);
+    place.run("protect URL data/ -- true").ok();
+    copy_folder(&place.path("data/a"), &place.path("backup"));
+    stock_write(&place.path(FIRST), &insert(2));
+    create(&place, SECOND, 2);
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    stock_write(&place.path(FIRST), &insert(3));
+    let status = || place.run(&format!("db status {FIRST} --json")).json();
+    wait_for("the commit to be logged", || (status()["commits"]["pending"] == 1).then_some(()));
+    fs::remove_dir_all(place.path("data/a")).unwrap();
+    fs::rename(place.path("backup"), place.path("data/a")).unwrap();
+    gated.capture.wait_for("a/log.db to ");
+    drop(gated);
+    // It may refuse to start without a mirror, but must keep the record of the replacement.
+    place.run("protect URL data/ --timeout-s 1 -- true");
+    place.set_down(false);
+    assert_eq!(place.sql("URL data/", FIRST, ROWS).ok(), "1\n");
+    assert_eq!(place.restored("URL/a/log.db"), "1");
 }

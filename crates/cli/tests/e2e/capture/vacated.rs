@@ -385,7 +385,7 @@ fn last_of_several_replacements_during_an_outage_outlasts_a_kill() {
     assert_eq!(place.restored("URL/app.db"), "4");
 }
 
-/// Renames a database with an unsent commit, in an outage that outlasts its capture.
+/// Renames a database with an unsent commit, in an outage that lasts until `last_words`.
 fn rename_in_a_long_outage(new_name: &str, last_words: &str) -> (Place, super::gate::Gated) {
     let mut place = Place::new(Kind::Server);
     create(&place, STAGED, 7);
@@ -406,7 +406,7 @@ fn rename_in_a_long_outage(new_name: &str, last_words: &str) -> (Place, super::g
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rename_with_an_unsent_commit_outlasts_a_long_outage() {
-    let (place, gated) = rename_in_a_long_outage(LIVE, "/app.db to ");
+    let (place, gated) = rename_in_a_long_outage(LIVE, "earlier copy is kept");
     wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
     drop(gated);
     for folder in ["data", "elsewhere"] {
@@ -414,6 +414,7 @@ fn rename_with_an_unsent_commit_outlasts_a_long_outage() {
         assert_eq!(databases(&place, folder), ["app.db 7,8"], "{folder}");
     }
     assert!(place.path("data/staged.db-capture/mirror-highwater/lost").exists());
+    assert_eq!(place.restored("URL/staged.db"), "7,8");
 }
 
 #[test]

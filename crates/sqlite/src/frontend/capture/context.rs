@@ -1,6 +1,7 @@
 //! What every part of capture shares: the options, the paths and the reporting of events.
 
 use super::decide::stray::Overwriting;
+use super::end::End;
 pub(super) use super::options::{CaptureError, Event, Options, Result};
 use super::platform::OsFiles;
 use super::platform::os::Identity;
@@ -45,6 +46,10 @@ pub(crate) struct Context {
     pub recorded_access: Arc<Mutex<Option<serde_json::Value>>>,
     /// The source has taken a database's name while empty, and counts as one without tables until its first commit.
     pub is_blank: Arc<AtomicBool>,
+    /// The earlier captures of this name, until this one has taken their mirror away. They may still append to the stream.
+    pub awaited_ends: Arc<Mutex<Vec<Arc<End>>>>,
+    /// A later capture has the folder, so this one must not write its state. It is locked during each such write.
+    pub has_ceded_folder: Arc<Mutex<bool>>,
 }
 
 impl Context {
@@ -63,6 +68,8 @@ impl Context {
             restored_copy: Arc::default(),
             recorded_access: Arc::default(),
             is_blank: Arc::default(),
+            awaited_ends: Arc::default(),
+            has_ceded_folder: Arc::default(),
         }
     }
 

@@ -144,11 +144,13 @@ impl Capture {
         Some(Departure { fate, end })
     }
 
-    /// Call it after the end of a capture whose file is captured under a new name. Sending its last commits under the old
-    /// one would bring that name back. They move to `lost/`, because the file may have left its `-wal` behind.
+    /// For a capture whose file is captured under a new name. A start would send its last commits under the old one, and
+    /// so bring that name back. They move to `lost/`, from where this capture goes on sending them.
     pub fn set_unsent_commits_aside(&self) {
         // After a failure, the next start restores the old name with them.
         if self.shared.mirror.get().is_some_and(|mirror| mirror.engine.pending_bytes() > 0)
+            && !*lock(&self.context.has_ceded_folder)
+            && self.context.has_mirror().unwrap_or(false)
             && let Ok(retired) = rebuild::retire(&self.context, false)
         {
             retired.delete_if_sent(&self.context);

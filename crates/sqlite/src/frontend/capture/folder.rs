@@ -15,6 +15,14 @@ pub(super) fn remove(context: &Context) -> io::Result<()> {
     remove_except(context, &[])
 }
 
+/// Removes a mirror that no commit needs, even a damaged one. Files that were set aside keep it in place.
+pub(super) fn remove_unused_mirror(context: &Context) {
+    if !context.mirror.lost().exists() {
+        // What is left is then set aside.
+        drop(remove_except(context, &SUCCESSORS_FILES));
+    }
+}
+
 fn remove_except(context: &Context, kept: &[&str]) -> io::Result<()> {
     for entry in fs::read_dir(&context.folder)? {
         let entry = entry?;

@@ -14,6 +14,7 @@ mod context;
 mod decide;
 mod departure;
 mod directory;
+mod end;
 mod entries;
 mod faults;
 mod folder;

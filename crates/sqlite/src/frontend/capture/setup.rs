@@ -1,5 +1,6 @@
 //! How a capture is used, besides its options.
 
+use super::end::End;
 use super::options::CaptureError;
 use super::stream_end::StreamEnd;
 use crate::formats::meta::Meta;
@@ -55,6 +56,8 @@ pub struct Setup {
     pub new_directories: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The last database under each name that was deleted or replaced during this run.
     pub(super) predecessors: Arc<Mutex<BTreeMap<PathBuf, Predecessor>>>,
+    /// The captures whose databases have left their names, until they are concluded.
+    pub(super) ends: Arc<Mutex<Vec<Arc<End>>>>,
 }
 
 /// Where a database left its stream.

@@ -28,7 +28,7 @@ use crate::remote::replicator::{ConnectOptions, Replication};
 use crate::remote::snapshot::{Scheduler, is_marked_damaged};
 use crate::sys::guard::lock;
 use highwater_client::Options as ClientOptions;
-use highwater_client::code::{Code, Coded as _};
+use highwater_client::code::{Class, Code, Coded as _};
 use highwater_disk::OpenMode;
 use history::{Entry, History, Past};
 use image::{Difference, Image};
@@ -218,6 +218,12 @@ impl Mirror {
         }
         let trouble = self.replication.trouble();
         (!trouble.is_empty()).then(|| Condition::verbatim(self.replication.trouble_code(), trouble))
+    }
+
+    /// Whether its requests fail for another cause than an outage, so that no wait helps.
+    pub fn is_refused(&self) -> bool {
+        let code = self.replication.trouble_code();
+        !self.replication.trouble().is_empty() && code != Code::Retrying && code.row().class != Class::Outage
     }
 
     /// How long ago the oldest commit that the stream lacks was logged.

@@ -9,6 +9,7 @@ use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::local::bind::{Lineage, bound_to};
 use crate::local::engine::open::bytes_of;
 use crate::local::settings;
+use crate::sys::guard::lock;
 use crate::sys::json_file::read_json;
 use highwater_client::code::Code;
 use serde::{Deserialize, Serialize};
@@ -81,6 +82,11 @@ impl State {
     }
 
     pub fn save(&self, context: &Context) -> io::Result<()> {
+        // The state of the later capture is what tells a start that its file has replaced this one's.
+        let has_ceded_folder = lock(&context.has_ceded_folder);
+        if *has_ceded_folder {
+            return Ok(());
+        }
         let text = serde_json::to_string(&Self { version: VERSION, ..self.clone() })?;
         let write = || settings::replace(&*context.disk, &context.folder.join(FILE), &text);
         with_write_access(&context.folder, write)

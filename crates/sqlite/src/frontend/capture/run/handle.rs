@@ -10,6 +10,7 @@ use crate::frontend::capture::closed;
 use crate::frontend::capture::context::{Context, Options, Result};
 use crate::frontend::capture::decide::hold::{Decision, Hold, Progress};
 use crate::frontend::capture::decide::machine::{Input, Machine, Outcome};
+use crate::frontend::capture::folder;
 use crate::frontend::capture::health::{Condition, Health};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
@@ -39,8 +40,6 @@ const JOINT_LOG_TIMEOUT: Duration = Duration::from_millis(500);
 /// A response that waits this long is explained in the log.
 const LONG_HOLD: Duration = Duration::from_secs(2);
 const HOLD_REPORT_INTERVAL: Duration = Duration::from_secs(5);
-/// How long an end waits that would otherwise give up at once. The outage may just have ended.
-pub(super) const LAST_ATTEMPT: Duration = Duration::from_millis(500);
 /// How long a snapshot that is due may delay the end.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -104,18 +103,28 @@ impl Capture {
     fn prepare_new_folder(context: &Context, url: &str) -> Result<Arc<dyn File>> {
         succession::discard_hard_links(context)?;
         succession::resume(context);
+        let has_come_with_file = succession::take_folder(context);
+        let awaited_ends = lock(&context.awaited_ends).clone();
+        let awaits_end = !awaited_ends.is_empty();
         let predecessor = context.predecessor();
         let is_bound_here =
             || bound_to(&*context.disk, &context.mirror.database).is_ok_and(|it| it.is_some_and(|it| it.url == url));
-        let may_discard =
-            context.root().is_some() && (predecessor.is_some() || !is_bound_here()) && !context.is_running();
+        let is_left_over = || awaits_end || predecessor.is_some() || !is_bound_here();
+        let may_discard = context.root().is_some() && is_left_over() && !context.is_running();
         if (context.has_mirror()? && !may_discard) || context.source.meta.exists() {
             let text =
                 "has appeared beside the files of a replicated database. The next start compares it with its stream";
             return Err(context.error(Code::FileReplaced, text));
         }
         let folder_lock = context.lock()?;
-        if context.mirror.folder.exists() {
+        // The mirror of this name stays until it is sent, because a start in the same outage would need it. One that has
+        // come from another name or from a backup would mislead that start.
+        let is_being_sent =
+            || awaits_end && is_bound_here() && !awaited_ends.iter().any(|end| end.sends_moved_mirror());
+        if context.mirror.folder.exists() && !is_being_sent() {
+            if has_come_with_file {
+                folder::remove_unused_mirror(context);
+            }
             succession::discard_mirror(context)?;
         } else if let Some(predecessor) = &predecessor {
             // The worker waits for a pause in the file's writes before it records this, and reports a failure.
@@ -178,7 +187,8 @@ impl Capture {
     /// What monitoring needs. It makes no request.
     #[must_use]
     pub fn health(&self) -> Health {
-        let cause = lock(&self.shared.queue).condition.clone();
+        // That a database has left its name is no fault.
+        let cause = lock(&self.shared.queue).condition.clone().filter(|_| self.shared.end.get().is_none());
         let mut health = Health { cause, ..Health::default() };
         if let Some(mirror) = self.shared.mirror.get() {
             let progress = mirror.engine.progress();
@@ -491,24 +501,35 @@ impl Capture {
     /// # Errors
     /// As [`Self::finish`].
     pub fn finish_within(&self, timeout: Duration) -> Result<Finished> {
-        self.finish_unless(timeout, &|| false)
+        self.send_and_close(self.end_worker(), timeout, &|| true)
     }
 
-    /// While `is_urgent` says so, it waits for no failing request and for no snapshot that is merely due.
-    pub(super) fn finish_unless(&self, timeout: Duration, is_urgent: &dyn Fn() -> bool) -> Result<Finished> {
+    /// After this, the mirror gets no further commit.
+    pub(super) fn end_worker(&self) -> Result<()> {
         self.begin_finish();
-        let captured = match self.run_to_end() {
+        match self.run_to_end() {
             Some(Exit::Ended(result)) => result,
             _ => Err(self.context.error(Code::Internal, "is no longer captured")),
-        };
+        }
+    }
+
+    /// It waits out an outage beyond `timeout`, until `gives_up` says otherwise.
+    pub(super) fn send_and_close(
+        &self,
+        captured: Result<()>,
+        timeout: Duration,
+        gives_up: &dyn Fn() -> bool,
+    ) -> Result<Finished> {
         let Some(mirror) = self.shared.mirror.get() else {
             return captured.map(|()| Finished { commits: 0, lsn: 0 });
         };
-        let mut sent = self.send_pending(mirror, timeout, is_urgent);
+        let mut sent = self.send_pending(mirror, timeout, gives_up);
         if captured.is_ok() && sent.is_ok() {
             sent = self.repair_bucket(mirror);
         }
-        if sent.is_ok() && (mirror.replication.needs_repair() || (mirror.replication.has_sent() && !is_urgent())) {
+        // Responses wait for the end of a database that has left its name, so that makes no snapshot which is merely due.
+        let may_be_due = mirror.replication.has_sent() && self.shared.end.get().is_none();
+        if sent.is_ok() && (mirror.replication.needs_repair() || may_be_due) {
             mirror.snapshots.finish(SNAPSHOT_TIMEOUT);
         }
         // After a failure the application may go on without protection, which the server must report.
@@ -541,11 +562,10 @@ impl Capture {
         Err(self.context.error(Code::SyncedTimeout, text))
     }
 
-    fn send_pending(&self, mirror: &Mirror, timeout: Duration, is_urgent: &dyn Fn() -> bool) -> Result<()> {
+    fn send_pending(&self, mirror: &Mirror, timeout: Duration, gives_up: &dyn Fn() -> bool) -> Result<()> {
         let total = mirror.engine.pending_bytes();
         let mut pending = total;
         let mut progressed_at = Instant::now();
-        let is_failing = |since: Instant| since.elapsed() >= LAST_ATTEMPT && !mirror.replication.trouble().is_empty();
         while pending > 0 {
             self.await_stream(mirror.engine.last_lsn());
             mirror.require_running()?;
@@ -564,7 +584,7 @@ impl Capture {
                     with the new URL and --adopt keeps them, unless another machine has started there: it would \
                     replace that machine's writes";
                 return Err(self.context.error(Code::SyncedTimeout, text));
-            } else if progressed_at.elapsed() >= timeout || (is_failing(progressed_at) && is_urgent()) {
+            } else if progressed_at.elapsed() >= timeout && (mirror.is_refused() || gives_up()) {
                 let cause = cause_suffix(&mirror.replication.trouble());
                 let push = advice::on_file(&self.context, "push", &[]);
                 let text = format!("has unsent commits{cause}; {push} or the next start sends them");

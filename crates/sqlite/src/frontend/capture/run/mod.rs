@@ -3,6 +3,7 @@
 pub(super) mod ceiling;
 pub(super) mod follower;
 pub(super) mod handle;
+mod leaving;
 pub(super) mod monitor;
 pub(super) mod open_gate;
 pub(super) mod queue;

@@ -3,6 +3,7 @@
 use crate::frontend::capture::context::Context;
 use crate::frontend::capture::decide::evidence::Evidence;
 use crate::frontend::capture::decide::machine::{Input, Job, Machine, Outcome, Output};
+use crate::frontend::capture::end::End;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::source::{Changes, Depth, Source, Span};
@@ -18,8 +19,10 @@ pub(crate) struct Shared {
     /// Wakes the gate.
     pub logged: Condvar,
     pub mirror: OnceLock<Mirror>,
+    /// Set once its database has left its name.
+    pub end: OnceLock<Arc<End>>,
     /// The capture directory that this capture has locked.
-    folder: Option<Identity>,
+    pub folder: Option<Identity>,
     pub gate_open_since: Mutex<Option<highwater_base::Millis>>,
 }
 
@@ -83,6 +86,7 @@ impl Shared {
             work: Condvar::new(),
             logged: Condvar::new(),
             mirror: OnceLock::new(),
+            end: OnceLock::new(),
             folder: Identity::at(&context.folder),
             gate_open_since: Mutex::default(),
         }

@@ -1,17 +1,12 @@
-//! Ends the capture of a database that the application has deleted, renamed or replaced.
+//! Tells whether the application has deleted, renamed or replaced a database, and records the file that replaces it.
 
-use super::handle::{Capture, LAST_ATTEMPT};
-use crate::frontend::capture::context::Result;
-use crate::frontend::capture::folder::UnusedFolder;
+use super::handle::Capture;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
-use crate::frontend::capture::setup::Predecessor;
 use crate::frontend::capture::source::Ending;
-use crate::sys::guard::lock;
 use std::path::Path;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 /// Unsent commits that a request in flight is taken to hold at most.
 const IN_FLIGHT_COMMITS_MAX: usize = 1_000;
@@ -82,7 +77,7 @@ impl Capture {
         self.shared.has_lost_mirror()
     }
 
-    fn has_moved(&self) -> bool {
+    pub(super) fn has_moved(&self) -> bool {
         self.shared.source().is_some_and(|it| Identity::at(&self.context.source.database) != Some(it.database.id()))
     }
 
@@ -116,60 +111,8 @@ impl Capture {
         self.context.source.database.try_exists().is_ok_and(|exists| !exists)
     }
 
-    /// Ends the capture of a closed file that [has left](Self::has_left). The stream stays. Capture's directory is
-    /// removed, unless it holds something that the stream lacks.
-    /// # Errors
-    /// None at present.
-    pub fn finish_deleted(&self) -> Result<()> {
-        if let Some(folder) = self.finish_leaving_folder(&|| false) {
-            folder.remove();
-        }
-        Ok(())
-    }
-
-    /// Like [`Self::finish_deleted`], but the caller chooses the moment to remove the directory. It does not wait out an
-    /// outage while `is_urgent` says so.
-    #[must_use]
-    pub fn finish_leaving_folder(&self, is_urgent: &dyn Fn() -> bool) -> Option<UnusedFolder> {
-        // The file has every commit of a mirror that is rebuilt from it.
-        let is_rebuilt = self.shared.has_lost_mirror() && !self.has_left();
-        if is_rebuilt {
-            self.context.notice("capture's private copy was changed or damaged, and is rebuilt");
-        }
-        self.record_successor();
-        // No cut can run before this returns, and the old rows must reach their stream's history.
-        self.release(u64::MAX);
-        // It reports that the file is gone.
-        drop(self.finish_unless(self.timeout_left(), is_urgent));
-        // The worker's last write of the state may have overtaken the first record.
-        self.record_successor();
-        let mirror = self.shared.mirror.get();
-        if let Some(mirror) = mirror {
-            mirror.owner.close();
-        }
-        if let Some((mirror, setup)) = mirror.zip(self.context.setup.as_ref().filter(|setup| setup.root.is_some())) {
-            let meta = Some(mirror.engine.meta().clone());
-            let checksums = self.final_checksums(mirror);
-            let predecessor = Predecessor { meta, checksums, has_moved: self.has_moved() };
-            lock(&setup.predecessors).insert(self.context.source.database.clone(), predecessor);
-        }
-        // The folder may have moved with the file, whose next capture needs it.
-        *lock(&self.folder_lock) = None;
-        let is_sent = mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0);
-        (is_sent || is_rebuilt).then(|| UnusedFolder(self.context.clone()))
-    }
-
-    /// Databases end one at a time. The time that their commits have waited counts, so an outage is paid for once.
-    fn timeout_left(&self) -> Duration {
-        let timeout = self.context.options.timeout;
-        match self.shared.mirror.get().filter(|mirror| !mirror.replication.trouble().is_empty()) {
-            Some(mirror) => timeout.saturating_sub(mirror.oldest_pending()).max(LAST_ATTEMPT.min(timeout)),
-            None => timeout,
-        }
-    }
-
-    /// Records at once that a new file has taken the name of this closed one. In an outage, [`Self::finish_deleted`]
-    /// takes long, and a start after a crash would bring the old rows back.
+    /// Records that a new file has taken the name of this closed one. A start after a crash would otherwise bring the
+    /// old rows back.
     pub fn record_successor(&self) {
         if self.context.root().is_none() {
             return;
@@ -188,7 +131,7 @@ impl Capture {
     }
 
     /// Those of its last commit, and of the earlier ones at which an outage may have left its stream.
-    fn final_checksums(&self, mirror: &Mirror) -> Vec<u64> {
+    pub(super) fn final_checksums(&self, mirror: &Mirror) -> Vec<u64> {
         let mut checksums = vec![mirror.engine.last_commit().checksum];
         if mirror.engine.pending_bytes() > 0 {
             let acknowledged = mirror.engine.progress().acknowledged_lsn;

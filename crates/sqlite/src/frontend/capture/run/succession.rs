@@ -3,6 +3,7 @@
 //! The new contents become the stream's next commit, so the old rows stay in its history.
 
 use crate::frontend::capture::context::{CaptureError, Context, Result};
+use crate::frontend::capture::end::Remains;
 use crate::frontend::capture::folder;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
@@ -10,17 +11,73 @@ use crate::frontend::capture::mirror::own::OwnMirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
-use crate::frontend::capture::source::Source;
+use crate::frontend::capture::source::{ReadError, Source};
 use crate::frontend::capture::start::{rebuild, stream};
 use crate::local::engine::open::{open_meta, remove_if_exists};
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::machine::gap::Gap;
 use crate::remote::restore::source::READ_BYTES;
+use crate::sys::guard::lock;
 use highwater_client::code::Code;
 use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 
 const TURN_POLL: Duration = Duration::from_millis(20);
+
+/// Takes the capture folder from the captures that are still ending in it, and notes those of this name as awaited.
+/// Returns whether the folder has come from another name together with the file, which then has all its commits.
+pub(crate) fn take_folder(context: &Context) -> bool {
+    let ends = context.setup.as_ref().map(|setup| lock(&setup.ends).clone()).unwrap_or_default();
+    let (file, folder) = (context.file_in_place(), Identity::at(&context.folder));
+    let mut has_come_with_file = false;
+    for end in ends {
+        if end.name == context.source.database {
+            end.cede_folder();
+            lock(&context.awaited_ends).push(end);
+        } else if folder.is_some() && end.folder == folder {
+            end.cede_folder();
+            has_come_with_file |= file.is_some() && end.file == file;
+        }
+    }
+    has_come_with_file
+}
+
+/// Waits until the earlier captures of this name have sent their last commits, and takes their mirror away. An append
+/// of theirs that followed the download would look like another machine's.
+pub(crate) fn await_ends(context: &Context, source: &Source) -> Result<()> {
+    let ends = lock(&context.awaited_ends).clone();
+    if ends.is_empty() {
+        return Ok(());
+    }
+    let mut recorded = Vec::new();
+    for end in &ends {
+        while end.outcome.wait(TURN_POLL).is_none() {
+            if source.ending().is_some() {
+                return Err(context.unreadable(ReadError::Ended));
+            }
+            // It may log one more commit after it has left, which a start must know as the one that was replaced.
+            if let Some(predecessor) = context.predecessor().filter(|it| it.checksums != recorded) {
+                record(context, &predecessor, Some(source.database.id()), None)?;
+                recorded = predecessor.checksums;
+            }
+        }
+    }
+    if ends.iter().any(|end| end.outcome.is(Remains::Deferred)) {
+        let text =
+            "is not replicated, because the database that it replaces has unsent commits; the next start sends both";
+        return Err(context.error(Code::Unreachable, text));
+    }
+    if ends.iter().all(|end| end.outcome.is(Remains::Unused)) {
+        folder::remove_unused_mirror(context);
+    }
+    if context.mirror.folder.exists() {
+        discard_mirror(context)?;
+    }
+    for end in lock(&context.awaited_ends).drain(..) {
+        end.outcome.set(Remains::Cleared);
+    }
+    Ok(())
+}
 
 /// Clears a capture folder that was left behind, or was copied or moved here with its database.
 pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
@@ -65,7 +122,7 @@ pub(crate) fn resume(context: &Context) {
         && !state.replaces.is_empty()
     {
         let predecessor = Predecessor { meta: None, checksums: state.replaces, has_moved: false };
-        crate::sys::guard::lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);
+        lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);
     }
 }
 

@@ -51,6 +51,7 @@ impl Worker {
             return Ok(None);
         }
         let Some(source) = self.open_source()? else { return Ok(None) };
+        succession::await_ends(&self.context, &source)?;
         if self.context.root().is_some() && self.context.has_mirror()? != (self.own_mirror != OwnMirror::None) {
             return Err(OwnMirror::displaced(&self.context).into());
         }
@@ -108,7 +109,8 @@ impl Worker {
 
     /// `None` until the file has a commit.
     fn open_source(&mut self) -> Result<Option<Arc<Source>>> {
-        if self.source.is_some() {
+        // Once its database has left, any file of that name is the next capture's.
+        if self.source.is_some() || self.shared.end.get().is_some() {
             return Ok(self.source.clone());
         }
         let Some(source) = self.context.open_source()? else { return Ok(None) };

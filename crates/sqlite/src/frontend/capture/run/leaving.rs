@@ -1,0 +1,141 @@
+//! Ends the capture of a database that has left its name, in three steps.
+//!
+//! [`Capture::leave`] makes no request, so the next database of that name can join at once, even in an outage.
+//! [`Capture::send_rest`] can take as long as the outage. Until it returns, that database leaves the mirror alone.
+//! [`Capture::conclude`] says what can be removed.
+
+use super::handle::Capture;
+use crate::frontend::capture::context::Result;
+use crate::frontend::capture::end::{End, Outcome, Remains};
+use crate::frontend::capture::folder::UnusedFolder;
+use crate::frontend::capture::setup::Predecessor;
+use crate::sys::guard::lock;
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+/// How often a wait for an end looks for progress.
+const PROGRESS_POLL: Duration = Duration::from_millis(100);
+
+impl Capture {
+    /// Ends the capture of a closed file that [has left](Self::has_left). The stream stays. Capture's directory is
+    /// removed, unless it holds something that the stream lacks.
+    /// # Errors
+    /// None at present.
+    pub fn finish_deleted(&self) -> Result<()> {
+        self.leave();
+        self.send_rest(&|| true);
+        if let Some(folder) = self.conclude() {
+            folder.remove();
+        }
+        Ok(())
+    }
+
+    /// The first step of [`Self::finish_deleted`]. It frees the name for another capture.
+    pub fn leave(&self) {
+        let end = self.shared.end.get_or_init(|| {
+            Arc::new(End {
+                name: self.context.source.database.clone(),
+                file: self.shared.source().map(|source| source.database.id()),
+                folder: self.shared.folder,
+                has_moved: self.has_moved(),
+                is_rebuilt: self.shared.has_lost_mirror() && !self.has_left(),
+                engine: self.shared.mirror.get().map(|mirror| Arc::downgrade(&mirror.engine)).unwrap_or_default(),
+                folder_lock: Mutex::new(lock(&self.folder_lock).take()),
+                has_ceded_folder: self.context.has_ceded_folder.clone(),
+                outcome: Outcome::default(),
+            })
+        });
+        if let Some(setup) = &self.context.setup {
+            lock(&setup.ends).push(end.clone());
+        }
+        if end.is_rebuilt {
+            self.context.notice("capture's private copy was changed or damaged, and is rebuilt");
+        }
+        self.record_successor();
+        // No later cut has this database, and its rows must reach their stream's history.
+        self.release(u64::MAX);
+        self.begin_finish();
+        self.note_predecessor(end);
+    }
+
+    /// The second step. It sends the last commits, and waits out an outage. Once `is_closing` says that the run ends, it
+    /// waits only for the timeout.
+    /// # Panics
+    /// Before [`Self::leave`].
+    pub fn send_rest(&self, is_closing: &dyn Fn() -> bool) {
+        let end = self.shared.end.get().expect("it has left");
+        // After a panic, too, the next capture of its name must go on.
+        let remains = catch_unwind(AssertUnwindSafe(|| self.finish_and_close(end, is_closing)));
+        *lock(&end.folder_lock) = None;
+        end.outcome.set(remains.unwrap_or(Remains::Unsent));
+    }
+
+    fn finish_and_close(&self, end: &End, is_closing: &dyn Fn() -> bool) -> Remains {
+        let captured = self.end_worker();
+        // The worker may have logged one more commit, and its last write of the state may have overtaken the first record.
+        self.record_successor();
+        self.note_predecessor(end);
+        let is_deferred = Cell::new(false);
+        let gives_up = || {
+            is_deferred.set(is_closing());
+            is_deferred.get()
+        };
+        // It reports that the file is gone.
+        drop(self.send_and_close(captured, self.context.options.timeout, &gives_up));
+        let mirror = self.shared.mirror.get();
+        if let Some(mirror) = mirror {
+            mirror.owner.close();
+        }
+        self.record_successor();
+        self.note_predecessor(end);
+        let inherited = |remains| lock(&self.context.awaited_ends).iter().any(|end| end.outcome.is(remains));
+        let is_sent = mirror.is_none_or(|mirror| mirror.engine.pending_bytes() == 0);
+        if is_deferred.get() || inherited(Remains::Deferred) {
+            Remains::Deferred
+        } else if (is_sent || end.is_rebuilt) && !inherited(Remains::Unsent) {
+            Remains::Unused
+        } else {
+            Remains::Unsent
+        }
+    }
+
+    /// Lets the next database of this name continue the stream.
+    fn note_predecessor(&self, end: &End) {
+        let setup = self.context.setup.as_ref().filter(|setup| setup.root.is_some());
+        let Some((mirror, setup)) = self.shared.mirror.get().zip(setup) else { return };
+        let meta = Some(mirror.engine.meta().clone());
+        let predecessor = Predecessor { meta, checksums: self.final_checksums(mirror), has_moved: end.has_moved };
+        lock(&setup.predecessors).insert(end.name.clone(), predecessor);
+    }
+
+    /// Waits for [`Self::send_rest`] on another thread. Returns `false` after `timeout` without progress.
+    #[must_use]
+    pub fn await_end(&self, timeout: Duration) -> bool {
+        let Some(end) = self.shared.end.get() else { return false };
+        let pending_bytes = || self.shared.mirror.get().map(|mirror| mirror.engine.pending_bytes());
+        let (mut last_bytes, mut progressed_at) = (pending_bytes(), Instant::now());
+        while end.outcome.wait(timeout.min(PROGRESS_POLL)).is_none() {
+            if pending_bytes() != last_bytes {
+                (last_bytes, progressed_at) = (pending_bytes(), Instant::now());
+            } else if progressed_at.elapsed() >= timeout {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// The last step. Returns the capture directory if it holds nothing that a stream lacks. A later capture may have it.
+    #[must_use]
+    pub fn conclude(&self) -> Option<UnusedFolder> {
+        let end = self.shared.end.get()?;
+        if let Some(setup) = &self.context.setup {
+            lock(&setup.ends).retain(|other| !Arc::ptr_eq(other, end));
+        }
+        let is_unused = |end: &Arc<End>| end.outcome.is(Remains::Unused);
+        // A database that came and went during an earlier end has left the mirror to that.
+        let is_removable = is_unused(end) && lock(&self.context.awaited_ends).iter().all(is_unused);
+        is_removable.then(|| UnusedFolder(self.context.clone()))
+    }
+}

@@ -275,6 +275,16 @@ mod tests {
     }
 
     #[test]
+    fn record_with_an_empty_folder_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-empty-folder.json"));
+        let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("keys")).unwrap();
+        assert_eq!(["keys", "keys/a"].map(|path| record.excluded.matches(root.path(), path.as_ref())), [false, true]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
     fn record_with_negations_is_read_and_written_unchanged() {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-negations.json"));
         let record: DirectoryRecord = serde_json::from_str(golden).unwrap();

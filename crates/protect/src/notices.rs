@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::files::Running;
 use crate::member::{Database, Directory};
 use crate::tree::coverage::matches_nothing;
+use crate::tree::exclude::spares_no_file;
 use crate::tree::names;
 use crate::words::show_duration;
 use highwater_sqlite::capture::{Event, FileGuard as _, Retention, Started};
@@ -43,7 +44,7 @@ pub(crate) fn announce_capture(
     if let Some(Directory { root, excluded, .. }) = directory {
         let files = if captures.files.is_some() { " and files" } else { "" };
         // A reading that spares a stored path has had its warning.
-        let readings = excluded.readings.iter().filter(|(_, kept)| kept.is_empty());
+        let readings = excluded.readings.iter().filter(|(_, kept)| spares_no_file(kept));
         let readings = Vec::from_iter(readings.map(|(reading, _)| format!("/{reading}")));
         let mut remarks =
             Vec::from_iter((!readings.is_empty()).then(|| format!("--exclude covers {}", names(&readings))));

@@ -8,7 +8,7 @@ use crate::files::{PathKind, Remembered, Selector, Stored};
 use crate::inventory::last_exclusions;
 use crate::record;
 use crate::tree::classify::{SQLITE_SUFFIXES, without_suffix};
-use crate::tree::exclude::{Exclusions, is_excluded, with_folders};
+use crate::tree::exclude::{Exclusions, FOLDER_ALONE, is_excluded, spares_no_file, with_folders};
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, coverage, glob, names, readings};
 use highwater_sqlite::capture::Options;
@@ -105,13 +105,18 @@ impl Known {
             Self::Listed(stored, last) => (stored, last),
             Self::LastRun(last) => {
                 let kept = last.readings.get(reading);
-                if kept.is_none_or(|kept| !kept.is_empty()) {
+                if kept.is_none_or(|kept| !spares_no_file(kept)) {
                     warn_of_unknown(pattern, reading);
                 }
                 return kept.cloned();
             }
         };
         let (mut matched, mut has_only_files) = (BTreeSet::new(), true);
+        let mut empty_folders = BTreeSet::new();
+        // The paths below a folder follow it.
+        let is_empty = |folder: &PathBuf| {
+            stored.range::<PathBuf, _>(folder..).nth(1).is_none_or(|(next, _)| !next.starts_with(folder))
+        };
         for (path, kind) in stored.iter().filter(|(path, _)| !is_excluded(&given.plain, path)) {
             // A file such as `trade-journal` is left out together with `trade`.
             let owner = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
@@ -120,17 +125,22 @@ impl Known {
                 .chain(owner.as_deref())
                 .filter(|it| readings::matches(reading, it, is_folder) && !given.is_negated(it, is_folder(it)))
             {
+                // Nothing that is stored depends on what such a folder gets later, which may be a secret.
+                if name == path && *kind == PathKind::Folder && is_empty(path) {
+                    empty_folders.insert(format!("{}{FOLDER_ALONE}", name.display()));
+                    continue;
+                }
                 matched.insert(name.to_string_lossy().into_owned());
                 has_only_files &= !is_folder(name) && *kind != PathKind::Database;
             }
         }
-        if matched.is_empty() {
-            return Some(matched);
+        if matched.is_empty() && empty_folders.len() <= KEPT_MAX {
+            return Some(empty_folders);
         }
         // A program renames databases and folders, and rotates a series such as `*.log`. To spare only their stored
         // names would end their protection at the next rename, and leave a store without its newest files.
         let is_series = reading.rsplit('/').next().is_some_and(|name| name.contains(glob::WILDCARDS));
-        let is_usable = has_only_files && !is_series && matched.len() <= KEPT_MAX;
+        let is_usable = has_only_files && !is_series && matched.len() + empty_folders.len() <= KEPT_MAX;
         // A rollback can bring back a name under which this disk has kept a secret since.
         if let Some(kept) = last.readings.get(reading) {
             let returned = Vec::from_iter(matched.difference(kept).cloned());
@@ -156,8 +166,13 @@ impl Known {
         } else {
             "New paths like them are uploaded too"
         };
+        if is_usable {
+            warn_of_kept(pattern, reading, &matched, others);
+            return Some(&matched | &empty_folders);
+        }
+        matched.extend(empty_folders.iter().map(|name| name.trim_end_matches(FOLDER_ALONE).to_owned()));
         warn_of_kept(pattern, reading, &matched, others);
-        is_usable.then_some(matched)
+        None
     }
 }
 

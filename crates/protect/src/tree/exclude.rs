@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+/// Ends the name of a folder that a reading spares without its contents.
+pub(crate) const FOLDER_ALONE: &str = "/.";
+
 /// What a run leaves out.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -41,10 +44,16 @@ impl Exclusions {
     pub fn matches(&self, root: &Path, relative: &Path) -> bool {
         let is_folder =
             |path: &Path| path != relative || root.join(path).symlink_metadata().is_ok_and(|it| it.is_dir());
+        let is_spared = |kept: &BTreeSet<String>, path: &Path| {
+            // A missing folder is spared too, so that it is restored.
+            let is_other_kind = || root.join(path).symlink_metadata().is_ok_and(|it| !it.is_dir());
+            let is_alone = || kept.contains(&format!("{}{FOLDER_ALONE}", path.display())) && !is_other_kind();
+            is_kept(kept, path) || (path == relative && is_alone())
+        };
         let is_read = |path| {
             self.readings
                 .iter()
-                .any(|(reading, kept)| readings::matches(reading, path, is_folder) && !is_kept(kept, path))
+                .any(|(reading, kept)| readings::matches(reading, path, is_folder) && !is_spared(kept, path))
                 && !self.is_negated(path, is_folder(path))
         };
         is_excluded(&self.plain, relative) || with_folders(relative).any(is_read)
@@ -67,6 +76,11 @@ impl Exclusions {
             }
         })
     }
+}
+
+/// Whether a reading that spares these paths leaves out every file that it matches.
+pub(crate) fn spares_no_file(kept: &BTreeSet<String>) -> bool {
+    kept.iter().all(|name| name.ends_with(FOLDER_ALONE))
 }
 
 fn is_kept(kept: &BTreeSet<String>, path: &Path) -> bool {

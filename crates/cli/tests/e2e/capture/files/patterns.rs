@@ -385,3 +385,23 @@ fn a_pattern_for_subfolders_spares_the_root_and_one_for_a_folder_warns_of_a_file
         .fails(0, &["matches only in subfolders", "leaves out files too"]);
     assert_eq!(listed(&place, "URL"), "main.db");
 }
+
+/// The stored folder turned the pattern off, so the start that warned of that uploaded the secret.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stored_folder_that_is_empty_stays_without_its_contents() {
+    for pattern in ["data/secrets", "**/secret*"] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/photo", "tea");
+        fs::create_dir(place.path("data/secrets")).unwrap();
+        place.run("protect --files URL data/ -- true").ok();
+        write(&place, "data/secrets/key", "secret");
+        for folder in ["data", "data", "elsewhere"] {
+            let pattern = pattern.replace("data", folder);
+            let write = format!("touch {folder}/secrets/later");
+            place.run(&format!("protect URL {folder}/ --exclude '{pattern}' -- {write}")).ok();
+            assert_eq!(listed(&place, "URL"), "photo secrets", "{pattern}");
+            place.run(&format!("db verify {folder}")).ok();
+        }
+    }
+}

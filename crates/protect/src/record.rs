@@ -40,14 +40,18 @@ pub fn warn_if_damaged(url: &str, record: &WriterRecord, options: &Options) {
 /// Says that a member is lost, and what can be done.
 #[must_use]
 pub fn describe_loss(url: &str, member: &str) -> String {
+    let (loss, flag) = (describe_unrecorded_loss(url, member), key_flag(url));
+    format!("{loss}. `highwater db dismiss {}{flag}` ends this report", quoted(url))
+}
+
+/// The same for a loss that the URL's record does not have, and that therefore cannot be dismissed.
+pub(crate) fn describe_unrecorded_loss(url: &str, member: &str) -> String {
     let what = if member == FILES { "its other files" } else { member };
     let alone = if member == FILES { "only those files" } else { "only that database" };
     format!(
         "{url} has lost all of {what}, as after an expiry rule or a deletion. Restore that at the provider, or start once \
          with --adopt on the machine that wrote last. If another machine has written since, that would undo its writes, so \
-         copy {alone} into its running directory instead. `highwater db dismiss {}{}` ends this report",
-        quoted(url),
-        key_flag(url)
+         copy {alone} into its running directory instead"
     )
 }
 

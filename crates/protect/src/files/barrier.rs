@@ -117,6 +117,11 @@ impl Barrier {
         use_it(inbox)
     }
 
+    /// A database that the catalog still lists as deleted, because an earlier one had its name.
+    pub fn first_unrecorded_successor(&self) -> Option<Name> {
+        self.inbox(|inbox| self.deleted_databases.locked().iter().find(|name| inbox.is_database(name)).cloned())
+    }
+
     /// Invariant 2: the open files that have changed although they are not among the events.
     fn find_silent_writes(&self, events: &[(Name, Touch)], inbox: &Inbox) -> Vec<Name> {
         let mut open_files = self.open_files.locked();

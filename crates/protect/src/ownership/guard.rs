@@ -85,7 +85,9 @@ impl ClaimGuard for Guard {
     fn find_renamed(&self, name: &str) -> std::result::Result<Option<StreamEnd>, CaptureError> {
         let Ownership { url, options, .. } = &*self.ownership;
         // A deleted database does not count. Its deletion may have been an accident, which this start was meant to undo.
-        Ok(WriterStream::new(url, options, PROGRESS_TIMEOUT)?.read()?.renamed.remove(name))
+        let recorded = WriterStream::new(url, options, PROGRESS_TIMEOUT)?.read()?.renamed.remove(name);
+        let unrecorded = self.ownership.unrecorded_renames.locked().get(name).copied();
+        Ok(unrecorded.filter(|end| !recorded.is_some_and(|recorded| recorded.covers(end))).or(recorded))
     }
 }
 

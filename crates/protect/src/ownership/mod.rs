@@ -15,8 +15,10 @@ use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
 use highwater_client::code::{Code, Coded as _};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
-use highwater_sqlite::capture::{DirectoryStream, Options, WriterRecord, WriterStream, host_name, key_flag, quoted};
-use std::collections::BTreeSet;
+use highwater_sqlite::capture::{
+    DirectoryStream, Options, StreamEnd, WriterRecord, WriterStream, host_name, key_flag, quoted,
+};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -116,6 +118,8 @@ pub(crate) struct Ownership {
     pub ahead: ReadAhead,
     /// The stream of a directory's starts, once this one has ended.
     pub starts: OnceLock<Arc<DirectoryStream>>,
+    /// The renames that an earlier run has seen, if an outage has kept this start from recording them.
+    pub unrecorded_renames: Mutex<BTreeMap<String, StreamEnd>>,
     /// Held during requests, so that a directory's databases share one.
     state: Mutex<State>,
 }
@@ -131,6 +135,7 @@ impl Ownership {
             has_hung: false.into(),
             ahead: ReadAhead::default(),
             starts: OnceLock::new(),
+            unrecorded_renames: Mutex::default(),
             directory: OnceLock::new(),
             state: Mutex::default(),
         }

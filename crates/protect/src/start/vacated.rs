@@ -8,6 +8,7 @@ use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use crate::tree::{Tree, Uncovered, names};
+use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     Departure, Options, StreamEnd, UnusedFolder, delete_outdated, is_unlogged_successor, key_flag, quoted,
     record_reused_name,
@@ -76,6 +77,8 @@ pub(super) fn resume_renames(
             old_names.retain(|name, end| !recorded.get(name).is_some_and(|entry| entry.covers(end)));
             old_names = still_vacated(&directory.ownership.url, &old_names, |_| true, &launcher.options)?;
             recorded.extend(old_names.clone());
+        } else {
+            directory.ownership.unrecorded_renames.locked().extend(old_names.clone());
         }
         for (name, end) in old_names {
             if let Some(departure) = Departure::to(file, end) {

@@ -335,3 +335,63 @@ fn folder_that_is_restored_in_an_outage_outlasts_a_kill() {
     assert_eq!(place.sql("URL data/", FIRST, ROWS).ok(), "1\n");
     assert_eq!(place.restored("URL/a/log.db"), "1");
 }
+
+/// Each folder had brought the record of the other name, which kept the swap from being recorded. A start then followed
+/// half of it, or took the stream for another machine's.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn swap_of_folders_after_a_replacement_outlasts_a_kill() {
+    for is_down_at_start in [false, true] {
+        let flags = "--gate-max-wait 100ms --timeout-s 2";
+        let (mut place, mut gated) = in_an_outage(flags);
+        fs::remove_file(place.path(SECOND)).unwrap();
+        create(&place, SECOND, 7);
+        gated.capture.wait_for("b/log.db to ");
+        confirm(&gated);
+        for (old, new) in [("data/a", "aside"), ("data/b", "data/a"), ("aside", "data/b")] {
+            fs::rename(place.path(old), place.path(new)).unwrap();
+        }
+        confirm(&gated);
+        drop(gated);
+        if !is_down_at_start {
+            place.set_down(false);
+        }
+        let _running = place.gated(&format!("URL data/ {flags}"));
+        if is_down_at_start {
+            place.set_down(false);
+        }
+        let stored = || ["URL/a/log.db", "URL/b/log.db"].map(|url| place.restored(url));
+        wait_for("both files to be stored", || (stored() == ["7", "1,3"]).then_some(()));
+    }
+}
+
+/// Only the URL's record was asked whether the name had been renamed, so the program was stopped with `not_empty`.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn name_that_was_renamed_in_an_outage_can_be_used_after_a_restart() {
+    let (mut place, mut gated) = in_an_outage("");
+    fs::rename(place.path(SECOND), place.path("data/b/old.db")).unwrap();
+    gated.capture.wait_for("old.db to ");
+    drop(gated);
+    let gated = place.gated("URL data/ --gate-max-wait 600s --timeout-s 2");
+    create(&place, SECOND, 7);
+    place.set_down(false);
+    confirm(&gated);
+    assert_eq!(["URL/b/log.db", "URL/b/old.db"].map(|url| place.restored(url)), ["7", "2"]);
+}
+
+/// The verdict was "protected" while the catalog still made a restore leave that database out.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_under_a_deleted_name_is_protected_only_once_a_restore_has_it() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FIRST, 1);
+    create(&place, SECOND, 2);
+    place.run(&format!("protect URL data/ --files -- rm {SECOND}")).ok();
+    fs::copy(place.path(FIRST), place.path(SECOND)).unwrap();
+    let running = place.sidecar("URL data/");
+    wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+    drop(running);
+    place.run("db restore URL copy/").ok();
+    assert!(place.path("copy/b/log.db").exists());
+}

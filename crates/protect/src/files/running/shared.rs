@@ -10,7 +10,7 @@ use crate::files::local::mappings::Mapping;
 use crate::files::store::writer::Lease;
 use crate::files::summary::Summary;
 use crate::member::Database;
-use crate::record::{FILES, describe_loss};
+use crate::record::{FILES, describe_unrecorded_loss};
 use highwater_base::Lock as _;
 use highwater_client::code::Code;
 use highwater_client::snapshot::ChunkId;
@@ -186,10 +186,15 @@ impl Shared {
             return Some(condition);
         }
         if self.is_stream_lost.load(SeqCst) {
-            return Some(Condition::coded(Code::DatabaseMissing, describe_loss(&self.url, FILES)));
+            return Some(Condition::coded(Code::DatabaseMissing, describe_unrecorded_loss(&self.url, FILES)));
         }
         if self.is_damaged.load(SeqCst) || !self.lost_chunks.locked().is_empty() {
             return Some(needs_repair());
+        }
+        if let Some(name) = self.barrier.first_unrecorded_successor() {
+            let text =
+                format!("{name} has the name of a deleted database, so a restore leaves it out until it is stored");
+            return Some(Condition::coded(Code::FilesPending, text));
         }
         let is_first_cut = self.is_first_upload && self.summary.locked().is_none();
         let lag_ms = self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms()));

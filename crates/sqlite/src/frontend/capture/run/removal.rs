@@ -118,15 +118,20 @@ impl Capture {
             return;
         }
         let Some(file) = self.context.file_in_place() else { return };
-        // After a failure, that start keeps the new file in `lost/`.
-        drop(State::update(&self.context, |state| match self.shared.mirror.get() {
-            Some(mirror) if state.source != Some(file) || state.replaces.is_empty() => {
-                state.source = Some(file);
-                state.replaces = self.final_checksums(mirror);
-            }
+        let checksums = match self.shared.mirror.get() {
+            Some(mirror) => self.final_checksums(mirror),
             // This file was never logged, so the new one replaces the same database.
-            None if !state.replaces.is_empty() => state.source = Some(file),
-            _ => {}
+            None => self.context.predecessor().map(|predecessor| predecessor.checksums).unwrap_or_default(),
+        };
+        // After a failure, that start keeps the new file in `lost/`.
+        drop(State::update(&self.context, |state| {
+            // The state may have come with the folder of another name, and then describes that name's stream.
+            if checksums.iter().any(|checksum| !state.replaces.contains(checksum)) {
+                state.replaces = checksums;
+            }
+            if !state.replaces.is_empty() {
+                state.source = Some(file);
+            }
         }));
     }
 

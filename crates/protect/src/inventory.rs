@@ -112,6 +112,8 @@ pub struct Inventory {
     pub condition: Option<String>,
     /// `--exclude` leaves out a database, with or without a stream.
     pub has_excluded_database: bool,
+    /// `--exclude` leaves out one of the other paths.
+    pub has_excluded_file: bool,
 }
 
 impl Inventory {
@@ -141,6 +143,7 @@ impl Inventory {
         let is_skipped = |file: &PathBuf| is_left_out(file).unwrap_or_else(|| is_unstored(file));
         inventory.has_excluded_database =
             !inventory.excluded.is_empty() || found.databases.difference(&inventory.replicated).any(is_skipped);
+        inventory.has_excluded_file = found.uncovered.keys().any(|path| is_unstored(path));
         // The verdict of the files above must not pass for that of a folder of which they store nothing.
         let is_subfolder = of_files.as_ref().is_some_and(|(root, _)| *root != directory);
         let mut paths = found.uncovered.keys().chain(&found.databases).peekable();

@@ -110,7 +110,8 @@ pub(crate) fn explain_slow_stop(config: &Config, captures: &Arc<Captures>) -> Se
     let (stopping, stopped) = channel();
     let (captures, timeout_s) = (captures.clone(), config.options.timeout.as_secs());
     let explain = move || {
-        let pending_bytes = || captures.list().iter().map(|it| it.capture.health().pending_bytes).sum::<u64>();
+        let senders = || captures.list().into_iter().chain(captures.list_left());
+        let pending_bytes = || senders().map(|it| it.capture.health().pending_bytes).sum::<u64>();
         let mut before = pending_bytes();
         while stopped.recv_timeout(STALLED_STOP) == Err(RecvTimeoutError::Timeout) {
             let now = pending_bytes();

@@ -104,6 +104,8 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
             "every database that has a stream is protected"
         } else if inventory.has_excluded_database {
             "every database is protected, except those that --exclude leaves out"
+        } else if rows.is_empty() && inventory.has_excluded_file {
+            "the files are protected, except those that --exclude leaves out, and this directory has no database"
         } else if rows.is_empty() {
             "the files are protected, and this directory has no database"
         } else {

@@ -403,5 +403,8 @@ fn a_stored_folder_that_is_empty_stays_without_its_contents() {
             assert_eq!(listed(&place, "URL"), "photo secrets", "{pattern}");
             place.run(&format!("db verify {folder}")).ok();
         }
+        let _running = place.sidecar(&format!("URL data/ --exclude '{pattern}'"));
+        let says = |words| String::from_utf8_lossy(&place.run("status data").stdout).contains(words);
+        wait_for("the verdict", || says("except those that --exclude leaves out").then_some(()));
     }
 }

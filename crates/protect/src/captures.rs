@@ -142,6 +142,7 @@ impl Captures {
         if let Some(files) = self.files.as_ref()
             && driver.machine.revision() != revision
         {
+            files.barrier().note_departures(&self.registry.departed.locked());
             files.barrier().note_new_members();
         }
         let postponed = driver.machine.postponed().values().next().cloned();

@@ -18,7 +18,7 @@ use crate::platform::{Watch, Watcher};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{FileGuard, Retention};
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, Condvar, Mutex, Once, OnceLock};
@@ -45,6 +45,8 @@ pub(crate) struct Barrier {
     pub writer: OnceLock<Arc<Writer>>,
     pub activity: Arc<Activity>,
     pub deleted_databases: Mutex<BTreeSet<Name>>,
+    /// After a start in an outage, the databases that the last run has seen go, and could not record in the catalog.
+    pub(super) deleted_in_outage: OnceLock<BTreeSet<Name>>,
     /// The catalog's window. `None` while it is new, or was not read.
     pub retention: Mutex<Option<Retention>>,
     /// The gate's rounds that are waiting.
@@ -71,6 +73,7 @@ impl Barrier {
             open_files: Mutex::default(),
             journal: Mutex::default(),
             has_unsynced_changes: false.into(),
+            deleted_in_outage: OnceLock::new(),
             has_cut: Condvar::new(),
             cutter: OnceLock::new(),
             writer: OnceLock::new(),
@@ -115,6 +118,16 @@ impl Barrier {
         inbox.events.has_new_members |= self.mounts.locked().find_change(&self.disk).is_some();
         inbox.mark_drained(time_ms);
         use_it(inbox)
+    }
+
+    /// Adds databases that have left their names to the journal.
+    pub fn note_departures(&self, files: &[PathBuf]) {
+        self.inbox(|inbox| {
+            let mut journal = self.journal.locked();
+            for name in files.iter().filter_map(|file| Name::within(&self.disk.root, file)) {
+                journal.note_database(&name, inbox.next_pass());
+            }
+        });
     }
 
     /// A database that the catalog still lists as deleted, because an earlier one had its name.
@@ -265,7 +278,10 @@ impl FileGuard for Barrier {
     }
 
     fn was_deleted(&self, file: &Path) -> bool {
-        Name::within(&self.disk.root, file).is_some_and(|name| self.deleted_databases.locked().contains(&name))
+        Name::within(&self.disk.root, file).is_some_and(|name| {
+            self.deleted_databases.locked().contains(&name)
+                || self.deleted_in_outage.get().is_some_and(|names| names.contains(&name))
+        })
     }
 
     fn is_taken_over(&self) -> io::Result<bool> {

@@ -136,7 +136,8 @@ impl DirectoryStart<'_> {
             displaced = vacated::leave_out_displaced(&mut files, &mut found, directory, start.launcher)?;
         }
         if let Some(opening) = self.files {
-            self.tree.stored.bytes_max = start.config.files.wait_bytes.unwrap_or(u64::MAX);
+            // Without the listing, any name may have a stream, which a restore would prefer to a plain file.
+            self.tree.stored.bytes_max = if is_listed { start.config.files.wait_bytes.unwrap_or(u64::MAX) } else { 0 };
             self.tree.stored.databases.extend(files.iter().filter(|file| !opening.is_deleted(file)).cloned());
             self.tree.leave_to_catalog(&mut found, &|file| opening.has_entry(file));
         }

@@ -395,3 +395,40 @@ fn database_under_a_deleted_name_is_protected_only_once_a_restore_has_it() {
     place.run("db restore URL copy/").ok();
     assert!(place.path("copy/b/log.db").exists());
 }
+
+/// The start in the outage forgot the deletion. A later database of that name was stored as a plain file, which the old
+/// stream then hid from a restore.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_is_deleted_in_an_outage_stays_so_after_a_restart_in_it() {
+    let flags = "--files --gate-max-wait 100ms --timeout-s 2";
+    for (arrives_in_outage, row) in [(false, None), (false, Some(7)), (true, Some(7))] {
+        let (mut place, gated) = in_an_outage(flags);
+        fs::rename(place.path("data/b"), place.path("aside")).unwrap();
+        wait_for("the journal", || {
+            confirm(&gated);
+            let journal = fs::read_to_string(place.path("data/.highwater/deleted")).ok()?;
+            journal.contains(&serde_json::json!(b"b/log.db-capture").to_string()).then_some(())
+        });
+        drop(gated);
+        let gated = place.gated(&format!("URL data/ {flags}"));
+        let await_protection = |place: &mut Place| {
+            place.set_down(false);
+            wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+        };
+        if !arrives_in_outage {
+            await_protection(&mut place);
+        }
+        if let Some(row) = row {
+            create(&place, "new/log.db", row);
+            fs::rename(place.path("new"), place.path("data/b")).unwrap();
+        }
+        if arrives_in_outage {
+            await_protection(&mut place);
+        }
+        assert!(gated.capture.stop().contains("all changes are stored"));
+        place.run("db restore URL copy/").ok();
+        let restored = place.path("copy/b/log.db");
+        assert_eq!(restored.exists().then(|| stock(&restored, ROWS)), row.map(|row| format!("{row}\n")));
+    }
+}

@@ -5,6 +5,7 @@
 
 use crate::files::catalog::{Change, Cut};
 use crate::files::name::Name;
+use crate::tree::classify::CAPTURE_SUFFIX;
 use std::collections::BTreeMap;
 
 /// Further paths are not followed, so a start restores them.
@@ -50,6 +51,16 @@ impl Journal {
     /// Whether the path, or a folder above it, was seen to go.
     pub fn has(&self, name: &Name) -> bool {
         !self.is_empty() && name.ancestors().any(|it| self.deleted.contains_key(&it))
+    }
+
+    /// The databases that were seen to go. A start in an outage cannot ask which names have streams.
+    pub fn databases(&self) -> impl Iterator<Item = Name> {
+        self.deleted.keys().filter_map(|name| name.without_suffix(CAPTURE_SUFFIX))
+    }
+
+    /// A database is marked by its capture folder, which has no event and is never stored.
+    pub fn note_database(&mut self, name: &Name, pass: u64) {
+        self.note_event(name.with_suffix(CAPTURE_SUFFIX), pass);
     }
 
     pub fn note_event(&mut self, name: Name, pass: u64) {

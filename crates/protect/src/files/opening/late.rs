@@ -44,6 +44,11 @@ impl Opening {
         folders.chain([&Name::root()]).for_each(|folder| drop(self.barrier.watch(folder)));
         self.scan = Some(scan);
         let mut folder = self.folder.locked();
+        // A run that keeps no journal would not have taken its lines back.
+        if folder.record.as_ref().is_some_and(|record| record.is_synced) {
+            let is_gone = |name: &Name| !databases.contains(name) && !disk.ignores(name);
+            self.barrier.deleted_in_outage.get_or_init(|| folder.load_journal().databases().filter(is_gone).collect());
+        }
         if was_closed {
             folder.record.get_or_insert_default().closed_ms = None;
             folder.save(true)?;

@@ -133,7 +133,10 @@ fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Member
     }
     let writer = shared.barrier.writer.get().expect("the catalog is claimed").clone();
     let reader = OsReader::new(&shared, &writer);
-    let host = OsHost { shared, members, writer, reader, config: config.clone(), departed: Vec::new() };
+    // The first cut records them as if they had just left, unless other databases have taken their names.
+    let deleted = shared.barrier.deleted_in_outage.get().into_iter().flatten();
+    let departed = deleted.filter(|name| !catalog.deleted_databases.contains_key(name)).cloned().collect();
+    let host = OsHost { shared, members, writer, reader, config: config.clone(), departed };
     let mut cutter = Cutter::new(host, catalog, reconciled.known, config.wait_bytes.unwrap_or(u64::MAX));
     if let Some(wait_bytes) = config.wait_bytes {
         let bytes: u64 = reconciled.unstored.iter().map(|(_, stat)| stat.stamp.bytes).sum();

@@ -233,13 +233,13 @@ fn end_that_waits_out_an_outage_delays_no_other_change() {
 }
 
 /// Replaces [`FIRST`] twice, so that one database comes and goes while the first still has an unsent commit.
-fn replace_twice(place: &Place, gated: &mut Gated) {
-    for row in [6, 7] {
+fn replace_twice(place: &Place, gated: &Gated) {
+    for (joins, row) in [(1, 6), (2, 7)] {
         create(place, "import.db", row);
-        fs::rename(place.path("import.db"), place.path(FIRST)).unwrap();
+        fs::rename(place.path("import.db"), place.path(FIRST)).expect("it can be renamed");
         await_record(place, FIRST);
         wait_for("its capture to begin", || {
-            (gated.capture.log().matches("a/log.db to ").count() as u32 == row as u32 - 5).then_some(())
+            (gated.capture.log().matches("a/log.db to ").count() == joins).then_some(())
         });
     }
 }
@@ -257,8 +257,8 @@ fn assert_both_are_stored(place: &Place) {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replaced_database_keeps_its_history_through_a_long_outage() {
     for flags in ["", "--files"] {
-        let (mut place, mut gated) = in_an_outage(&format!("--timeout-s 1 {flags}"));
-        replace_twice(&place, &mut gated);
+        let (mut place, gated) = in_an_outage(&format!("--timeout-s 1 {flags}"));
+        replace_twice(&place, &gated);
         std::thread::sleep(TWO_TIMEOUTS);
         place.run("db status data --check").fails(5, &["a/log.db"]);
         place.set_down(false);
@@ -272,8 +272,8 @@ fn replaced_database_keeps_its_history_through_a_long_outage() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replacement_outlasts_a_restart_in_the_same_outage() {
     for (stop, flags) in [(Signal::KILL, ""), (Signal::TERM, ""), (Signal::TERM, "--files")] {
-        let (mut place, mut gated) = in_an_outage(&format!("--timeout-s 1 {flags}"));
-        replace_twice(&place, &mut gated);
+        let (mut place, gated) = in_an_outage(&format!("--timeout-s 1 {flags}"));
+        replace_twice(&place, &gated);
         fs::write(place.path("data/upload"), "unsent").unwrap();
         std::thread::sleep(TWO_TIMEOUTS);
         signal(&gated.capture.process, stop);

@@ -4,6 +4,7 @@ use super::Ownership;
 use super::nested::owners_below;
 use crate::config::Listing;
 use crate::error::{Error, Result};
+use crate::names::stream_url;
 use highwater_base::Lock as _;
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::{CaptureError, ClaimGuard, DirectoryStream, StreamEnd, WriterStream};
@@ -86,8 +87,14 @@ impl ClaimGuard for Guard {
         let Ownership { url, options, .. } = &*self.ownership;
         // A deleted database does not count. Its deletion may have been an accident, which this start was meant to undo.
         let recorded = WriterStream::new(url, options, PROGRESS_TIMEOUT)?.read()?.renamed.remove(name);
-        let unrecorded = self.ownership.unrecorded_renames.locked().get(name).copied();
-        Ok(unrecorded.filter(|end| !recorded.is_some_and(|recorded| recorded.covers(end))).or(recorded))
+        // This disk may have several renames of that name. Only the last can match the stream.
+        let unrecorded = self.ownership.unrecorded_renames.locked().clone();
+        for (_, end) in unrecorded.into_iter().filter(|(old_name, _)| old_name == name) {
+            if end.is_current(&stream_url(url, name), options)? {
+                return Ok(Some(end));
+            }
+        }
+        Ok(recorded)
     }
 }
 

@@ -18,7 +18,7 @@ use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::{
     DirectoryStream, Options, StreamEnd, WriterRecord, WriterStream, host_name, key_flag, quoted,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
@@ -119,7 +119,7 @@ pub(crate) struct Ownership {
     /// The stream of a directory's starts, once this one has ended.
     pub starts: OnceLock<Arc<DirectoryStream>>,
     /// The renames that an earlier run has seen, if an outage has kept this start from recording them.
-    pub unrecorded_renames: Mutex<BTreeMap<String, StreamEnd>>,
+    pub unrecorded_renames: Mutex<Vec<(String, StreamEnd)>>,
     /// Held during requests, so that a directory's databases share one.
     state: Mutex<State>,
 }

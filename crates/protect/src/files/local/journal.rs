@@ -18,6 +18,8 @@ const FIRST_PASS: u64 = 1;
 pub(crate) struct Journal {
     unexamined: BTreeMap<Name, u64>,
     deleted: BTreeMap<Name, u64>,
+    /// The marks of databases that have no line yet.
+    marks: BTreeMap<Name, u64>,
     has_lines: bool,
 }
 
@@ -41,7 +43,8 @@ impl Journal {
 
     /// Continues with what the disk has. A start in an outage has noted events by then.
     pub fn resume(&mut self, recorded: Self) {
-        *self = Self { unexamined: std::mem::take(&mut self.unexamined), ..recorded };
+        let Self { unexamined, marks, .. } = std::mem::take(self);
+        *self = Self { unexamined, marks, ..recorded };
     }
 
     pub fn is_empty(&self) -> bool {
@@ -55,12 +58,13 @@ impl Journal {
 
     /// The databases that were seen to go. A start in an outage cannot ask which names have streams.
     pub fn databases(&self) -> impl Iterator<Item = Name> {
-        self.deleted.keys().filter_map(|name| name.without_suffix(CAPTURE_SUFFIX))
+        // A mark stays when its database returns.
+        self.deleted.keys().filter_map(|name| name.without_suffix(CAPTURE_SUFFIX)).filter(|name| self.has(name))
     }
 
-    /// A database is marked by its capture folder, which has no event and is never stored.
+    /// A database is marked by a line for its capture folder, which is never stored, and may go only later.
     pub fn note_database(&mut self, name: &Name, pass: u64) {
-        self.note_event(name.with_suffix(CAPTURE_SUFFIX), pass);
+        self.marks.insert(name.with_suffix(CAPTURE_SUFFIX), pass);
     }
 
     pub fn note_event(&mut self, name: Name, pass: u64) {
@@ -72,8 +76,9 @@ impl Journal {
     /// The lines for the paths that have gone or returned since the last call.
     pub fn take_lines(&mut self, is_gone: impl Fn(&Name) -> bool) -> String {
         let mut lines = String::new();
-        for (name, pass) in std::mem::take(&mut self.unexamined) {
-            let is_deleted = is_gone(&name);
+        let marks = std::mem::take(&mut self.marks).into_iter().map(|(name, pass)| (true, name, pass));
+        let paths = std::mem::take(&mut self.unexamined).into_iter().map(|(name, pass)| (is_gone(&name), name, pass));
+        for (is_deleted, name, pass) in paths.chain(marks) {
             let before = if is_deleted { self.deleted.insert(name.clone(), pass) } else { self.deleted.remove(&name) };
             if before.is_some() != is_deleted {
                 lines += &line(is_deleted, &name);
@@ -101,6 +106,7 @@ impl Journal {
     /// Forgets what the store has. Returns whether all the lines so far have just become obsolete.
     pub fn forget(&mut self, is_stored: impl Fn(u64) -> bool) -> bool {
         self.unexamined.retain(|_, pass| !is_stored(*pass));
+        self.marks.retain(|_, pass| !is_stored(*pass));
         if !self.deleted.values().all(|pass| is_stored(*pass)) {
             return false;
         }
@@ -112,6 +118,21 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn database_counts_while_it_is_gone_even_if_its_capture_folder_is_not() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/deleted-1-database.jsonl"));
+        let database = Name::parse(b"a").unwrap();
+        let mut journal = Journal::default();
+        journal.note_event(database.clone(), 1);
+        journal.note_database(&database, 1);
+        let mut text = journal.take_lines(|name| *name == database);
+        assert_eq!(text, golden.trim_end());
+        assert_eq!(Journal::decode(&text).databases().next().as_ref(), Some(&database));
+        journal.note_event(database, 2);
+        text += &journal.take_lines(|_| false);
+        assert_eq!(Journal::decode(&text).databases().next(), None);
+    }
 
     #[test]
     fn journal_of_version_1_is_written_and_read() {

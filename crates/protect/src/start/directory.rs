@@ -160,8 +160,11 @@ impl DirectoryStart<'_> {
             self.prepare_takeover()?;
         }
         // A first upload needs the server, so new databases join as if the program had just created them.
-        if !is_listed && start.config.gate.max_wait.is_some() {
-            self.tree.revisited.extend(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)));
+        if !is_listed {
+            // A file that no run has seen may be an old copy. Only `--gate-max-wait` lets the program run on that.
+            let may_join = |file: &Path| start.config.gate.max_wait.is_some() || DirectoryRecord::load(file).is_some();
+            let joins_later = |file: &PathBuf| !has_stream(&OsFiles::default(), file) && may_join(file);
+            self.tree.revisited.extend(files.extract_if(.., joins_later));
         }
         clashes::resolve(&mut files, directory, &start.config.options)?;
         vacated::warn_of_deleted(&files, &record.deleted, directory, &start.config.options);

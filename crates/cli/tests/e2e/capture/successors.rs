@@ -32,6 +32,12 @@ fn await_record(place: &Place, file: &str) {
     });
 }
 
+/// Whether a run with `--files` has recorded on its disk that [`SECOND`] is gone.
+fn has_journal_mark(place: &Place) -> bool {
+    let journal = fs::read_to_string(place.path("data/.highwater/deleted")).unwrap_or_default();
+    journal.contains(&serde_json::json!(b"b/log.db-capture").to_string())
+}
+
 /// A run whose server is down, and whose [`FIRST`] has an unsent commit.
 fn in_an_outage(flags: &str) -> (Place, Gated) {
     let mut place = Place::new(Kind::Server);
@@ -380,6 +386,36 @@ fn name_that_was_renamed_in_an_outage_can_be_used_after_a_restart() {
     assert_eq!(["URL/b/log.db", "URL/b/old.db"].map(|url| place.restored(url)), ["7", "2"]);
 }
 
+/// The start waited for the first upload of the new name, and ended with 5.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_appeared_in_an_outage_blocks_no_restart_in_it() {
+    const NEW: &str = "data/b/new.db";
+    for (flags, is_renamed) in [("", false), ("", true), ("--files", false), ("--files", true)] {
+        let (mut place, mut gated) = in_an_outage(flags);
+        if is_renamed {
+            fs::rename(place.path(SECOND), place.path(NEW)).unwrap();
+        } else {
+            create(&place, NEW, 2);
+        }
+        gated.capture.wait_for("new.db to ");
+        if is_renamed && flags == "--files" {
+            wait_for("the journal", || has_journal_mark(&place).then_some(()));
+        }
+        drop(gated);
+        let running = place.sidecar(&format!("URL data/ --timeout-s 1 {flags}"));
+        stock_write(&place.path(NEW), &insert(4));
+        assert_ne!(place.run("db status data --check").status, 0);
+        place.set_down(false);
+        wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+        let log = running.stop();
+        assert!(log.contains("all changes"), "{log}");
+        place.run("db restore URL copy/").ok();
+        assert_eq!(stock(&place.path("copy/b/new.db"), ROWS), "2,4\n");
+        assert_eq!(place.path("copy/b/log.db").exists(), !is_renamed, "{flags}");
+    }
+}
+
 /// The verdict was "protected" while the catalog still made a restore leave that database out.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
@@ -407,8 +443,7 @@ fn database_that_is_deleted_in_an_outage_stays_so_after_a_restart_in_it() {
         fs::rename(place.path("data/b"), place.path("aside")).unwrap();
         wait_for("the journal", || {
             confirm(&gated);
-            let journal = fs::read_to_string(place.path("data/.highwater/deleted")).ok()?;
-            journal.contains(&serde_json::json!(b"b/log.db-capture").to_string()).then_some(())
+            has_journal_mark(&place).then_some(())
         });
         drop(gated);
         let gated = place.gated(&format!("URL data/ {flags}"));

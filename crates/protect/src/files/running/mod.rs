@@ -35,6 +35,8 @@ use std::time::{Duration, Instant};
 
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 const REBUILD_INTERVAL: Duration = Duration::from_secs(2);
+/// A healthy store has taken a deletion by then, which spares the disk a sync.
+const JOURNAL_DELAY: Duration = Duration::from_secs(2);
 const FINISH_POLL: Duration = Duration::from_millis(5);
 
 pub(crate) struct Running {
@@ -233,6 +235,7 @@ fn report(shared: &Shared, members: &dyn Members) {
     let mut logged = None;
     let mut uploaded = 0;
     let mut rebuilt_at = Instant::now();
+    let (mut ticket, mut ticket_at) = (0, Instant::now());
     while !shared.barrier.has_ended() && shared.is_in_place() {
         let is_claimed = shared.summary.locked().is_some();
         let mut folder = shared.folder.locked();
@@ -251,6 +254,12 @@ fn report(shared: &Shared, members: &dyn Members) {
             // Chunks share a slow link, and so all end late. The bytes of a request that keeps failing do not count.
             let before = std::mem::replace(&mut uploaded, bucket.upload_progress());
             shared.barrier.activity.progress.fetch_add(uploaded - before, SeqCst);
+        }
+        // A deletion that waits for commits makes no request, and so shows no trouble in an outage.
+        if shared.barrier.inbox(|inbox| inbox.covers(ticket)) {
+            (ticket, ticket_at) = (shared.barrier.inbox(|inbox| inbox.ticket()), Instant::now());
+        } else if ticket_at.elapsed() >= JOURNAL_DELAY {
+            shared.record_deletions();
         }
         let trouble = shared.publish().filter(|condition| condition.kind() != Code::FilesPending);
         match &trouble {

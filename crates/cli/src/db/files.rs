@@ -6,6 +6,7 @@ use super::failure::failure;
 use super::held_push;
 use super::subject::Subject;
 use super::times::{Window, show, show_window};
+use super::whole;
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
@@ -14,6 +15,7 @@ use highwater_client::Nodes;
 use highwater_client::code::Code;
 use highwater_disk::SystemClock;
 use highwater_protect::files::{Report, Status as FilesStatus, Stored, set_retention_in};
+use highwater_protect::record::FILES;
 use highwater_protect::{counted, warn_if_shortened};
 use highwater_sqlite::capture::{Options, Retention};
 use serde_json::json;
@@ -44,14 +46,23 @@ fn no_files(url: &str) -> anyhow::Error {
     exit::coded(Code::NotFound, format!("there are no files at {url}"))
 }
 
+/// Even an empty directory's first upload records something.
+pub(super) fn is_unfinished(stored: &Stored) -> bool {
+    stored.is_new() && stored.damage().is_none()
+}
+
 fn time(time_ms: u64) -> String {
     show(Some(Millis(time_ms))).unwrap_or_default()
 }
 
 pub(super) fn status(url: &str, nodes: Option<&Nodes>, page: &mut Page) -> Result<()> {
-    let contents = open(url, nodes)?.contents();
+    let stored = open(url, nodes)?;
+    let contents = stored.contents();
     if page.is_json {
         return page.set(&contents);
+    }
+    if is_unfinished(&stored) {
+        return output::table(&[("stored", "nothing, because the first upload has not finished".to_owned())]);
     }
     let mut rows = vec![
         ("stored", format!("{}, {}", counted(contents.paths, "path"), output::bytes(contents.bytes))),
@@ -132,7 +143,11 @@ pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: 
     let databases = Vec::from_iter(subject.members.iter().map(|member| member.name.as_str()));
     let root = subject.path.as_deref();
     let until_ms = if url == subject.url { root.and_then(flush) } else { None };
-    let report = salvage(url, nodes)?.verify_until(root, &databases, until_ms.unwrap_or(u64::MAX)).map_err(failure)?;
+    let stored = salvage(url, nodes)?;
+    if is_unfinished(&stored) {
+        whole::warn_of_first_upload(FILES);
+    }
+    let report = stored.verify_until(root, &databases, until_ms.unwrap_or(u64::MAX)).map_err(failure)?;
     if let Some(first) = report.changing.first() {
         let count = counted(report.changing.len(), "path");
         eprintln!("highwater: the comparison leaves out {count} that the program has just changed, such as {first}");

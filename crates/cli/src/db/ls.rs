@@ -108,17 +108,18 @@ fn list_any(url: &str, arguments: &Arguments) -> Result<()> {
 
 fn list_directory(url: &str, below: holder::Below, wanted: &Only, arguments: &Arguments) -> Result<()> {
     let nodes = arguments.nodes.as_ref();
-    let Selection { only, mut databases, files, at, lost, .. } =
+    let Selection { only, mut databases, files, at, lost, uploads, .. } =
         Selection::read(url, below, wanted, arguments.at, nodes)?;
     if at.is_none() {
         holder::of(url, nodes).describe(&mut databases);
     }
+    let unfinished = uploads.report_unfinished(&databases);
     databases.retain(|(_, database)| existed(database, at));
     let mut rows = files.as_ref().map(|files| file_rows(files, &only)).unwrap_or_default();
     // A database takes the place of the file that it was before.
     rows.retain(|row| !databases.iter().any(|(name, _)| Path::new(&row.path).starts_with(name)));
     let mut scratch = None;
-    let mut is_complete = lost.is_empty();
+    let mut is_complete = lost.is_empty() && unfinished.is_empty();
     for (name, database) in &databases {
         let row = database_row(&stream_url(url, name), name, database, at, nodes, &mut scratch);
         is_complete &= row.is_ok();
@@ -135,7 +136,11 @@ fn list_directory(url: &str, below: holder::Below, wanted: &Only, arguments: &Ar
         return Err(wanted.not_found(url, at));
     }
     print(url, rows, arguments.json)?;
-    if is_complete { Ok(()) } else { Err(exit::with(Status::Partly, "a part of the directory cannot be read")) }
+    if is_complete {
+        Ok(())
+    } else {
+        Err(exit::with(Status::Partly, "a part of the directory is missing or unreadable"))
+    }
 }
 
 fn file_rows(files: &Stored, only: &Selector) -> Vec<Row> {

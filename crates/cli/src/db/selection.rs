@@ -11,7 +11,7 @@ use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded as _};
 use highwater_protect::files::{Selector, Stored};
 use highwater_protect::record::{self, FILES};
-use highwater_sqlite::capture::{Options, key_flag, quoted};
+use highwater_sqlite::capture::{Options, WriterRecord, key_flag, quoted};
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -88,14 +88,39 @@ pub(super) struct Selection {
     pub lost: BTreeSet<String>,
     /// The time is that of the last state without a pending file.
     pub is_last_whole: bool,
+    /// The selected members whose first upload is not known to have ended.
+    pub uploads: Uploads,
+}
+
+#[derive(Default)]
+pub(super) struct Uploads(BTreeSet<String>);
+
+impl Uploads {
+    /// Names and returns those of which nothing is stored. Each of the `databases` that has no commit must be described.
+    pub fn report_unfinished(mut self, databases: &[(String, Database)]) -> BTreeSet<String> {
+        for (name, _) in databases.iter().filter(|(_, database)| existed(database, None)) {
+            self.0.remove(name);
+        }
+        for member in &self.0 {
+            whole::warn_of_first_upload(member);
+        }
+        self.0
+    }
 }
 
 impl Selection {
     /// Names what it leaves out.
     pub fn read(url: &str, mut below: Below, only: &Only, at: Option<Millis>, nodes: Option<&Nodes>) -> Result<Self> {
-        let lost = whole::check(url, &below.members(), nodes)?;
-        let first = only.readings[0].clone();
-        let mut selection = Self { only: first, databases: Vec::new(), files: None, at, lost, is_last_whole: false };
+        let (record, listed) = (record::read(url, &files::options(nodes)).map_err(failure)?, below.members());
+        let mut selection = Self {
+            only: only.readings[0].clone(),
+            databases: Vec::new(),
+            files: None,
+            at,
+            lost: whole::check_record(url, &record, &listed, nodes)?,
+            is_last_whole: false,
+            uploads: Uploads::default(),
+        };
         if below.has_files() {
             selection.read_files(url, nodes)?;
         }
@@ -113,7 +138,10 @@ impl Selection {
             eprintln!("highwater: warning: {other} has files, which only a restore of its own URL brings back");
         }
         selection.choose_databases(url, &mut below, nodes)?;
-        selection.find_lost_histories(url, &mut below, nodes)?;
+        selection.find_lost_histories(&record, &mut below);
+        if at.is_none() {
+            selection.find_uploads(&record, &listed, &below);
+        }
         if at.is_some() && selection.files.is_none() && !selection.lost.contains(FILES) {
             let has_database = below.databases.iter().any(|(_, database)| existed(database, at));
             if !has_database && selection.lost.is_empty() && only.is_everything() {
@@ -127,16 +155,30 @@ impl Selection {
     }
 
     /// A member that was uploaded again only seems to have been created after the time.
-    fn find_lost_histories(&mut self, url: &str, below: &mut Below, nodes: Option<&Nodes>) -> Result<()> {
-        if self.at.is_none() || below.databases.iter().all(|(_, database)| existed(database, self.at)) {
-            return Ok(());
+    fn find_lost_histories(&mut self, record: &WriterRecord, below: &mut Below) {
+        if self.at.is_none() {
+            return;
         }
-        let names = record::read(url, &files::options(nodes)).map_err(failure)?.lost_history;
+        let names = &record.lost_history;
         for (name, _) in below.databases.extract_if(.., |(name, it)| names.contains(name) && !existed(it, self.at)) {
             eprintln!("highwater: warning: {name} has lost its history of that time, and is left out");
             self.lost.insert(name);
         }
-        Ok(())
+    }
+
+    /// Of the `listed` members, `chosen` has those that a restore gives. The program has deleted or renamed the others.
+    fn find_uploads(&mut self, record: &WriterRecord, listed: &BTreeSet<String>, chosen: &Below) {
+        let chosen = chosen.members();
+        let is_wanted = |name: &&String| {
+            let is_unlisted = !listed.contains(*name) && self.only.matches(name) && !self.lost.contains(*name);
+            !name.is_empty() && (chosen.contains(*name) || is_unlisted)
+        };
+        self.uploads.0 = record.transfers.iter().filter(is_wanted).cloned().collect();
+        // A name that selects a database needs no file.
+        let is_database = |name: &String| !name.is_empty() && self.only == Selector::Path(name.into());
+        if self.files.as_ref().is_some_and(files::is_unfinished) && !chosen.iter().any(is_database) {
+            self.uploads.0.insert(FILES.to_owned());
+        }
     }
 
     fn read_files(&mut self, url: &str, nodes: Option<&Nodes>) -> Result<()> {

@@ -6,7 +6,7 @@ use super::{holder, list};
 use anyhow::Result;
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded};
-use highwater_protect::record;
+use highwater_protect::record::{self, FILES};
 use highwater_sqlite::capture::WriterRecord;
 use std::collections::BTreeSet;
 
@@ -14,16 +14,25 @@ use std::collections::BTreeSet;
 /// that the command has found.
 pub(super) fn check(url: &str, stored: &BTreeSet<String>, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
     let url = url.trim_end_matches('/');
-    let record = record::read(url, &options(nodes)).map_err(failure)?;
-    record::warn_if_damaged(url, &record, &options(nodes));
-    let rollback = record::unfinished_rollback(url, &record).map(|condition| condition.message);
-    for text in rollback.into_iter().chain(record::unfinished_move(url, &record)) {
+    check_record(url, &record::read(url, &options(nodes)).map_err(failure)?, stored, nodes)
+}
+
+/// Like [`check`], for a caller that has read the record.
+pub(super) fn check_record(
+    url: &str,
+    record: &WriterRecord,
+    stored: &BTreeSet<String>,
+    nodes: Option<&Nodes>,
+) -> Result<BTreeSet<String>> {
+    record::warn_if_damaged(url, record, &options(nodes));
+    let rollback = record::unfinished_rollback(url, record).map(|condition| condition.message);
+    for text in rollback.into_iter().chain(record::unfinished_move(url, record)) {
         eprintln!("highwater: warning: {text}");
     }
     let mut lost = if record.members.is_subset(stored) {
         record.lost.clone()
     } else {
-        &record.lost | &unlisted_members(url, &record, nodes)?
+        &record.lost | &unlisted_members(url, record, nodes)?
     };
     for member in &lost {
         eprintln!("highwater: warning: {}", record::describe_loss(url, member));
@@ -35,6 +44,15 @@ pub(super) fn check(url: &str, stored: &BTreeSet<String>, nodes: Option<&Nodes>)
         }
     }
     Ok(lost)
+}
+
+/// `member` is a database that existed before its upload began, or [`FILES`].
+pub(super) fn warn_of_first_upload(member: &str) {
+    let what = if member == FILES { "the other files" } else { member };
+    eprintln!(
+        "highwater: warning: the first upload of {what} has not finished. Keep the machine that has the directory, and \
+         let `protect` run there"
+    );
 }
 
 /// The listing follows the read of the record, so that a new member cannot pass for a lost one.

@@ -174,7 +174,14 @@ impl Barrier {
     fn warn_of_move(&self, old: &Path, new: &Path) {
         let Disk { root, excluded, .. } = &self.disk;
         let (Some(old), Some(new)) = (Name::within(root, old), Name::within(root, new)) else { return };
-        if !self.move_warning.is_completed() && excluded.matches(root, new.path()) && !self.disk.ignores(&old) {
+        if self.move_warning.is_completed() || self.disk.ignores(&old) {
+            return;
+        }
+        // A reading spares a stored file only at its path, which a move of its folder changes too.
+        let spared = excluded.spared_below(old.path()).map(|rest| (old.path().join(rest), new.path().join(rest)));
+        let mut moves = std::iter::once((old.path().to_owned(), new.path().to_owned())).chain(spared);
+        if let Some((old, new)) = moves.find(|(_, new)| excluded.matches(root, new)) {
+            let (old, new) = (old.display(), new.display());
             self.move_warning.call_once(|| {
                 log!(
                     "warning: {old} was moved to {new}, which --exclude leaves out. Each such move counts as a deletion, \

@@ -59,6 +59,12 @@ impl Exclusions {
         is_excluded(&self.plain, relative) || with_folders(relative).any(is_read)
     }
 
+    /// The stored files in `folder` that the readings spare, as paths from there.
+    pub fn spared_below(&self, folder: &Path) -> impl Iterator<Item = &Path> {
+        let files = self.readings.values().flatten().filter(|name| !name.ends_with(FOLDER_ALONE));
+        files.filter_map(move |name| Path::new(name).strip_prefix(folder).ok().filter(|_| Path::new(name) != folder))
+    }
+
     /// Whether a pattern that begins with `!` names this path, as in `.gitignore`. No reading may leave out what the
     /// user means to keep.
     pub fn is_negated(&self, path: &Path, is_folder: bool) -> bool {

@@ -12,9 +12,11 @@ use crate::output::{self, Progress};
 use anyhow::{Context as _, Result};
 use highwater_api::databases::Database;
 use highwater_base::Millis;
+use highwater_client::code::Code;
 use highwater_client::{Nodes, Options};
 use highwater_protect::counted;
 use highwater_protect::files::Selector;
+use highwater_protect::record::FILES;
 use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::{self, RestoreMode};
@@ -31,7 +33,7 @@ pub(super) fn restore(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let Selection { only, databases: mut selected, files: stored, at, lost, is_last_whole } = selection;
+    let Selection { only, databases: mut selected, files: stored, at, lost, is_last_whole, uploads } = selection;
     let holder = holder::of(url, nodes);
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
     let restore_one = |name: &str, file: &Path, mode: RestoreMode| -> Result<u64> {
@@ -98,7 +100,8 @@ pub(super) fn restore(
     if is_live && (wanted.is_everything() || has_failure || will_be_set_aside) {
         warn_of_live_target(url, root, at, is_stored_at(root, url, &databases));
     }
-    let mut page = json!({ "databases": results, "lost": lost });
+    let unfinished = uploads.report_unfinished(&selected);
+    let mut page = json!({ "databases": results, "lost": lost, "unfinished": unfinished });
     if let Some(report) = &report {
         files::print_problems(report);
         if let Some(damage) = &report.damage {
@@ -112,7 +115,8 @@ pub(super) fn restore(
         page["files"] = serde_json::to_value(report)?;
     }
     let has_no_files = report.as_ref().is_none_or(|report| report.paths == 0 && report.pending.is_empty());
-    let is_not_found = !wanted.is_everything() && databases.is_empty() && has_no_files;
+    let has_nothing = databases.is_empty() && has_no_files;
+    let is_not_found = has_nothing && !wanted.is_everything();
     if json {
         output::json(&page)?;
     } else if let Selector::Renamed { from, to } = &only
@@ -121,6 +125,7 @@ pub(super) fn restore(
         println!("{} holds {} of {url}", root.join(to).display(), from.display());
     } else if let Some(report) = &report
         && !is_not_found
+        && !unfinished.contains(FILES)
         && (report.paths > 0 || databases.is_empty())
     {
         match report.paths.saturating_sub(report.problems.len()) {
@@ -131,6 +136,7 @@ pub(super) fn restore(
     }
     let report = report.unwrap_or_default();
     match (failed, selected.len()) {
+        _ if has_nothing && !unfinished.is_empty() => Err(exit::coded(Code::Empty, "nothing was restored")),
         _ if is_not_found => Err(wanted.not_found(url, at)),
         (0, _) if !report.problems.is_empty() || !report.pending.is_empty() => {
             let count = report.problems.len() + report.pending.len();
@@ -142,6 +148,7 @@ pub(super) fn restore(
         (0, _) if !lost.is_empty() || report.damage.is_some() => {
             Err(exit::with(Status::Partly, "only the intact part of the directory was restored"))
         }
+        (0, _) if !unfinished.is_empty() => Err(exit::with(Status::Partly, "only a part of the directory is stored")),
         (0, _) if newer > 0 => {
             Err(exit::with(Status::Partly, format!("the files are older than {}", counted(newer, "database"))))
         }

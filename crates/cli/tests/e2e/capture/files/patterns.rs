@@ -267,6 +267,20 @@ fn a_move_to_an_excluded_path_is_named_and_a_rollback_leaves_that_path_alone() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_spared_file_that_moves_with_its_folder_is_named() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/x/y/.env", "secret");
+    place.run("protect --files URL data/ -- true").ok();
+    let gated = place.gated("URL data/ --exclude 'data/**/.env'");
+    confirm(&gated);
+    fs::rename(place.path("data/x"), place.path("data/z")).unwrap();
+    confirm(&gated);
+    assert!(gated.capture.stop().contains("x/y/.env was moved to z/y/.env, which --exclude leaves out"));
+    assert_eq!(listed(&place, "URL"), "z z/y");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn push_leaves_an_excluded_database_here() {
     for files in ["", "--files"] {
         let place = Place::new(Kind::Folder);

@@ -3,9 +3,11 @@
 use super::{listed, noise, read, tree, write};
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::CREATE;
+use crate::content::stock_write;
 use highwater_base::{Clock as _, rfc3339};
 use serde_json::json;
 use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
 
 /// Also returns a time before `media/a.txt` was changed, `media/b.jpg` deleted and the database enlarged.
 fn album(kind: Kind) -> (Place, String) {
@@ -103,6 +105,40 @@ fn a_time_before_the_history_fails_and_names_the_oldest() {
     empty.run("protect --files URL data/ -- true").ok();
     empty.run("restore URL copy/").ok();
     empty.run("restore URL copy/ --at '0s ago'").ok();
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_unfinished_first_upload_is_no_complete_restore() {
+    for (kind, flags, has_earlier_run) in
+        [(Kind::S3, "--files", false), (Kind::Server, "", false), (Kind::S3, "", true)]
+    {
+        let place = Place::new(kind);
+        if has_earlier_run {
+            place.sql("URL data/", "data/small.db", CREATE).ok();
+        }
+        write(&place, "data/photo", noise(1, 1_000_000));
+        stock_write(&place.path("data/large.db"), "CREATE TABLE t AS SELECT randomblob(3000000)");
+        place.link.stalls_uploads.store(true, SeqCst);
+        drop(place.sidecar(&format!("URL data/ {flags}")));
+        place.link.stalls_uploads.store(false, SeqCst);
+        let status = if has_earlier_run { 6 } else { 3 };
+        let restore = place.run("restore URL copy/ --json");
+        restore.fails(status, &["the first upload of large.db has not finished"]);
+        let page: serde_json::Value = serde_json::from_slice(&restore.stdout).unwrap();
+        assert_eq!(page["unfinished"], if flags.is_empty() { json!(["large.db"]) } else { json!(["", "large.db"]) });
+        assert_eq!(place.path("copy/small.db").exists(), has_earlier_run);
+        place.run("ls URL").fails(6, &["large.db"]);
+        if has_earlier_run {
+            place.run("restore URL part/ --only small.db").ok();
+        } else if !flags.is_empty() {
+            let shown = String::from_utf8(place.run("status URL").stdout).unwrap();
+            assert!(shown.contains("first upload") && !shown.contains("1970"), "{shown}");
+        }
+        place.run("protect URL data/ -- true").ok();
+        place.run("restore URL whole/").ok();
+        assert!(place.path("whole/large.db").exists());
+    }
 }
 
 #[test]

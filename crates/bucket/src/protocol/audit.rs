@@ -10,7 +10,9 @@ use std::ops::Range;
 impl Memory {
     /// Whether a restore would stop at damage. A snapshot from the owner's files repairs that.
     pub fn needs_repair(&self) -> bool {
-        let has_gap = self.root.as_ref().zip(self.damage_end).is_some_and(|(root, end)| !root.has_snapshot_from(end));
+        // If the last slots are lost, only the root shows readers that the stream reaches the snapshot.
+        let is_bridged = |root: &Root, end| root.has_snapshot_from(end) && root.end.max(root.packed) >= end;
+        let has_gap = self.root.as_ref().zip(self.damage_end).is_some_and(|(root, end)| !is_bridged(root, end));
         has_gap || self.snapshot_damage.is_some()
     }
 

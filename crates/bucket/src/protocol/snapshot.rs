@@ -154,11 +154,14 @@ impl Log<'_> {
         // Invariant 6: upload, change the root, and only then delete.
         self.put(&object, &encoded, Condition::None).await?;
         let published = Published { name: name.clone(), offset: manifest.offset, digest: digest.to_string() };
+        // Invariant 8: lost slots at the end would otherwise pass for the end, before this snapshot.
+        let bridged_end = self.memory().damage_end.unwrap_or(0).min(manifest.offset);
         let replace = |root: &mut Root| {
             require_owner(root, epoch)?;
             if root.generation == base.generation {
                 root.generation += 1;
                 root.snapshot = Some(published.clone());
+                root.end = root.end.max(bridged_end);
             }
             if root.snapshot.as_ref() == Some(&published) { Ok(()) } else { Err(Error::SnapshotChanged) }
         };

@@ -238,6 +238,24 @@ fn owner_finds_a_lost_slot_and_packs_past_it_once_a_snapshot_covers_it() {
     assert!(names(&provider).iter().all(|name| !name.contains("/log/")));
 }
 
+/// Readers found an end below the snapshot, and so could not use it.
+#[test]
+fn repair_of_a_lost_last_slot_keeps_the_end() {
+    let (provider, owner) = filled(None);
+    let lost = RECORDS.concat().len() as u64;
+    let repair = async |log: &Log<'_>| {
+        log.append(1, lost, b"lost").await?;
+        provider.store.contents().retain(|name, _| !name.ends_with(&format!("log/{lost:016x}")));
+        let written = log.memory.lock().unwrap().unrecorded_end().unwrap();
+        log.check_slots(written).await?;
+        let replaces = log.head().await?.0.snapshot_digest();
+        log.publish(1, &Manifest { offset: written.offset, replaces, chunks: &[], bytes: b"later" }).await?;
+        Ok(log.memory.lock().unwrap().needs_repair())
+    };
+    assert!(!finish(provider.run(&owner, repair)).unwrap());
+    assert_eq!(run(&provider, async |log| log.head().await).unwrap().1, lost + 4);
+}
+
 #[test]
 fn only_a_stream_without_its_root_is_abandoned_and_its_objects_stay() {
     let (provider, _) = filled(Some(1));

@@ -197,7 +197,9 @@ impl DirectoryStart<'_> {
             }
             let mut databases = start.databases();
             databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
-            opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect(), &absent)?;
+            let restored = databases.iter().filter(|it| matches!(it.capture.started(), Started::Restored(_)));
+            let replaced = restored.map(|it| it.name.file.clone()).filter(|file| local.contains(file)).collect();
+            opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect(), &absent, &replaced)?;
             // A restored database may have done this already.
             let is_new = start.launcher.setup.new_directories.locked().remove(&directory.root);
             if is_new && let Some(Err(error)) = record.access.map(|access| access.apply(&directory.root)) {

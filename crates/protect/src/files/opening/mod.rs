@@ -343,8 +343,13 @@ impl Opening {
     }
 
     /// Makes the directory hold every stored file. In an outage it only notes what is here. The start has restored
-    /// those of the `databases` that were `absent`.
-    pub fn reconcile(&mut self, databases: &BTreeSet<PathBuf>, absent: &BTreeSet<PathBuf>) -> Result<()> {
+    /// those of the `databases` that were `absent`, and has `replaced` others with their stored versions.
+    pub fn reconcile(
+        &mut self,
+        databases: &BTreeSet<PathBuf>,
+        absent: &BTreeSet<PathBuf>,
+        replaced: &BTreeSet<PathBuf>,
+    ) -> Result<()> {
         let (disk, databases) = (&self.barrier.disk, self.names(databases));
         let Some(Replay { catalog, store, .. }) = &self.replay else {
             return self.begin_late(&databases);
@@ -371,7 +376,7 @@ impl Opening {
         }
         plan.set_aside(disk, &folder, catalog, &databases)?;
         drop(folder);
-        self.explain(&plan, catalog, &(&self.names(absent) & &databases));
+        self.explain(&plan, catalog, &(&self.names(absent) & &databases), &self.names(replaced));
         let mut lost = plan.lost(disk, catalog, origin);
         // A pending file that the program has deleted or renamed is no loss.
         let was_deleted = |name: &mut Name| {

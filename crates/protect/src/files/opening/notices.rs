@@ -40,8 +40,15 @@ impl Opening {
         ))
     }
 
-    /// Names whatever makes the directory differ from both its disk and its stored state. `databases` were missing.
-    pub(super) fn explain(&self, plan: &Plan, catalog: &Catalog, databases: &BTreeSet<Name>) {
+    /// Names whatever makes the directory differ from both its disk and its stored state. `databases` were missing, and
+    /// the `outdated` ones were replaced.
+    pub(super) fn explain(
+        &self,
+        plan: &Plan,
+        catalog: &Catalog,
+        databases: &BTreeSet<Name>,
+        outdated: &BTreeSet<Name>,
+    ) {
         let root = self.barrier.disk.root.display();
         let mut missing = Vec::from_iter(plan.with(Action::Restore).filter(|name| catalog.entries.contains_key(name)));
         missing.sort_by_key(|name| catalog.entries[name].content.kind() == Kind::Directory);
@@ -84,6 +91,15 @@ impl Opening {
             log!(
                 "these paths were deleted before the machine stopped, and stay deleted: {names}. `highwater db restore \
                  {url} earlier/ --at {before}{key}` gives them"
+            );
+        }
+        // A backup that was copied back without its times shows only in its databases.
+        let kept = plan.with(Action::Upload).filter(|name| !plan.survey.is_directory(name));
+        if let Some((outdated, names)) = list(outdated).zip(list(kept)) {
+            return log!(
+                "warning: the start has replaced {outdated} with what is stored, as after unpacking a backup. So these \
+                 files may be as old, and are stored beside the newer rows: {names}. `highwater db restore {url} newer/ \
+                 --at {before}{key}` gives the stored directory"
             );
         }
         changed.retain(|name| {

@@ -196,6 +196,12 @@ impl Shared {
                 format!("{name} has the name of a deleted database, so a restore leaves it out until it is stored");
             return Some(Condition::coded(Code::FilesPending, text));
         }
+        // A stop has its own line for this.
+        if self.withholds_deletions.load(SeqCst) && !self.is_closing.load(SeqCst) {
+            let text = "the last database was deleted, which may be an accident, so a restore undoes the last deletions. \
+                They are stored once the program creates a file or a database";
+            return Some(Condition::coded(Code::DatabaseMissing, text));
+        }
         let is_first_cut = self.is_first_upload && self.summary.locked().is_none();
         let lag_ms = self.barrier.inbox(|inbox| inbox.lag_ms(crate::files::system::now_ms()));
         if lag_ms.min(self.started.elapsed().as_millis() as u64) >= BEHIND_MS && !is_first_cut {

@@ -6,7 +6,7 @@ use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, ROWS, insert};
 use crate::content::stock_write;
-use crate::fixture::wait_for;
+use crate::fixture::{copy_folder, wait_for};
 use std::fs;
 use std::time::UNIX_EPOCH;
 
@@ -166,6 +166,26 @@ fn older_disk_gives_up_its_unsent_rows_together_with_their_files() {
     assert!(!place.path("data/new.db").exists());
     assert_eq!(lost(&place, "data", "unsent"), ["unsent"]);
     place.run("db export-lost data/app.db").ok();
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn backup_that_is_copied_back_without_its_times_is_named() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/settings", "old");
+    write(&place, "data/job", "done");
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    copy_folder(&place.path("data"), &place.path("backup"));
+    place.run("protect URL data/ -- sh -c 'echo new > data/settings; rm data/job'").ok();
+    place.sql("URL data/", "data/app.db", &insert(2)).ok();
+    for name in ["settings", "job", "app.db"] {
+        write(&place, &format!("data/{name}"), fs::read(place.path("backup").join(name)).unwrap());
+    }
+    let start = place.sql("URL data/", "data/app.db", ROWS);
+    let log = start.fails(0, &["these files may be as old, and are stored beside the newer rows: job, settings"]);
+    assert_eq!(start.stdout, b"1,2\n");
+    place.follow(log, "newer/").ok();
+    assert_eq!((read(&place, "newer/settings").unwrap(), read(&place, "newer/job")), ("new\n".to_owned(), None));
 }
 
 #[test]

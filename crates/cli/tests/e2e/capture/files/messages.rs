@@ -1,6 +1,6 @@
 //! What a start, a run and a stop say.
 
-use super::{noise, write};
+use super::{listed, noise, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, Running, WAL_MODE};
@@ -128,6 +128,26 @@ fn a_stop_names_the_deletions_that_it_withholds() {
     let place = Place::new(Kind::Folder);
     place.sql("--files URL data/", "data/app.db", CREATE).ok();
     place.run("protect --quiet URL data/ -- rm data/app.db").fails(0, &["a restore undoes them"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deletions_that_a_restore_would_undo_are_not_protected() {
+    let place = Place::new(Kind::Folder);
+    place.sql("--files URL data/", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    fs::remove_file(place.path("data/app.db")).unwrap();
+    confirm(&gated);
+    wait_for("the condition", || {
+        let status = place.run("db status data --check");
+        let is_named = String::from_utf8_lossy(&status.stdout).contains("a restore undoes the last deletions");
+        (status.status == 5 && is_named).then_some(())
+    });
+    write(&place, "data/new", "the program goes on");
+    confirm(&gated);
+    wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+    assert_eq!(listed(&place, "URL"), "new");
 }
 
 #[test]

@@ -67,12 +67,14 @@ function directoryCells(path: string, { data: directory, error }: Loaded<Directo
   const contents = files.state === "read" ? files : undefined;
   const changedMs = members.reduce((latest, { last }) => Math.max(latest, last?.time_ms ?? 0), contents?.timeMs ?? 0);
   const size = members.reduce((sum, member) => sum + (member.database_bytes ?? 0), contents?.bytes ?? 0);
+  // The server does not know a database's size right after a large commit.
+  const lacksSize = members.some(({ last, database_bytes }) => last && !database_bytes);
   const isKnown = isComplete && (contents || files.state === "none");
   return {
     Path: <>{name} <Badge tone={tone}>{label}</Badge><div class="muted">{describeContents(directory)}</div></>,
     Account: (catalog ?? members.at(0))?.owner ?? "–",
     "Last change": isKnown && changedMs ? ago(changedMs) : "–",
-    Size: isKnown ? bytes(size) : "–",
+    Size: isKnown ? `${lacksSize ? "at least " : ""}${bytes(size)}` : "–",
   };
 }
 

@@ -3,7 +3,9 @@
 use super::{
     Description, LastCommitSink, Stored, TAIL_BYTES, batches, first_boundary, invalid, not_found, record_header,
 };
-use crate::formats::batch::{Batch, Body, Boundary, ClaimNote, FILES_MAGIC, HEADER_BYTES, Kind, StreamReader, Until};
+use crate::formats::batch::{
+    Batch, Body, Boundary, ClaimNote, FILES_MAGIC, HEADER_BYTES, Header, Kind, StreamReader, Until,
+};
 use crate::formats::record;
 use highwater_base::{Millis, Offset};
 use std::collections::BTreeSet;
@@ -123,14 +125,24 @@ impl Tail<'_> {
     /// The database's size, if the tail ends the commit with which the stream begins. A first upload is that one commit.
     fn size_of_only_commit(&self, tail: &[u8]) -> io::Result<Option<u64>> {
         let ends_first = |batch: Batch| batch.header.epoch == self.known_epoch && last_commit(&batch) == FIRST_COMMIT;
-        let first_data_end = self.starts.range(Offset(CLAIM_BYTES + 1)..).next();
-        let (Offset(0), Some(&end)) = (self.start.offset, first_data_end) else { return Ok(None) };
-        if !data(tail).last().filter(|batch| batch.header.lsn == FIRST_COMMIT).is_some_and(ends_first) {
+        let is_only_commit = data(tail).last().filter(|batch| batch.header.lsn == FIRST_COMMIT).is_some_and(ends_first);
+        if self.start.offset != Offset(0) || !is_only_commit {
             return Ok(None);
         }
+        let Some(end) = self.find_first_data_end()? else { return Ok(None) };
         let opening = self.stored.read_range(Offset(0), end)?;
         let Some(Batch { body: Body::Data(payload), .. }) = data(&opening).next() else { return Ok(None) };
         Ok(record_header(&payload).map(|header| u64::from(header.pages_after) * u64::from(header.page_size)))
+    }
+
+    /// Where the batch after the first claim ends. A server's stream has no objects, so its header is read.
+    fn find_first_data_end(&self) -> io::Result<Option<Offset>> {
+        if !self.starts.is_empty() {
+            return Ok(self.starts.range(Offset(CLAIM_BYTES + 1)..).next().copied());
+        }
+        let bytes = self.stored.read_range(Offset(CLAIM_BYTES), Offset(CLAIM_BYTES + HEADER_BYTES as u64))?;
+        let header = bytes.first_chunk().and_then(|bytes| Header::decode(bytes).ok());
+        Ok(header.map(|header| Offset(CLAIM_BYTES + header.batch_bytes() as u64).min(self.stored.next)))
     }
 
     /// For a stream whose last commit begins before the tail.

@@ -52,6 +52,16 @@ fn listings_show_what_a_restore_gives() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_server_lists_the_size_of_a_large_first_upload() {
+    let place = Place::new(Kind::Server);
+    stock_write(&place.path("a.db"), "CREATE TABLE t AS SELECT randomblob(10000000)");
+    place.run("protect URL a.db -- true").ok();
+    let listed = place.run("db list --json").json();
+    assert_eq!(listed["databases"][0]["database_bytes"], place.path("a.db").metadata().unwrap().len(), "{listed}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_restore_accepts_each_way_to_name_a_path() {
     for kind in [Kind::Folder, Kind::Server] {
         let (place, time) = album(kind);

@@ -142,6 +142,11 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
     /// A report for a caller that sends those of many databases together, at the shortest interval. It must send none
     /// after [`Self::close`].
     pub fn joint_report(&self) -> Report {
+        if self.joint_identity.get().is_none() {
+            // This stands for its own first report, which costs each of many sleeping databases a connection.
+            let epoch = self.engine.progress().epoch;
+            *lock(&self.next_report) = NextReport { at: Instant::now() + self.interval(), epoch };
+        }
         let identity = self.joint_identity.get_or_init(|| copies::identify(&self.engine));
         let identity =
             Report { interval_ms: copies::INTERVAL_MS, error: lock(&self.condition).clone(), ..identity.clone() };
@@ -164,6 +169,11 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
         }
     }
 
+    /// The time between two checks, which grows with the number of databases in this process.
+    fn interval(&self) -> Duration {
+        INTERVAL_MIN.max(self.engine.remote.transport.idle_check_share * DATABASES.load(SeqCst))
+    }
+
     /// Starts a check in the background if one is due.
     pub fn poll(&self) {
         let progress = self.engine.progress();
@@ -175,8 +185,7 @@ impl<C: Fn() -> Options + Clone + Send + Sync + 'static> OwnerWatch<C> {
             *last = (stream_end, Instant::now());
             *lock(&self.failures) = Failures::default();
         }
-        let share = self.engine.remote.transport.idle_check_share;
-        let interval = INTERVAL_MIN.max(share * DATABASES.load(SeqCst));
+        let interval = self.interval();
         let mut next_report = lock(&self.next_report);
         let is_capture = self.engine.copy_id_suffix.get().is_some_and(|suffix| !suffix.is_empty());
         let is_suspect = is_capture && lock(&self.failures).is_suspect;

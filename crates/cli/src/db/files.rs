@@ -163,6 +163,9 @@ pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: 
     }
     match report.problems.len() {
         0 => Ok(()),
+        count if report.problems.keys().all(|name| report.pending.contains(name)) => {
+            Err(exit::with(Status::Differs, format!("the upload of {} has not finished", counted(count, "path"))))
+        }
         count => Err(exit::with(Status::Differs, format!("found differences or damage in {}", counted(count, "path")))),
     }
 }

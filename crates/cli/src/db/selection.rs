@@ -88,10 +88,10 @@ pub(super) struct Selection {
     pub lost: BTreeSet<String>,
     /// The time is that of the last state without a pending file.
     pub is_last_whole: bool,
-    /// The selected members whose first upload is not known to have ended.
     pub uploads: Uploads,
 }
 
+/// The selected members whose first upload is not known to have ended. They existed before it, so any time may lack them.
 #[derive(Default)]
 pub(super) struct Uploads(BTreeSet<String>);
 
@@ -139,15 +139,15 @@ impl Selection {
         }
         selection.choose_databases(url, &mut below, nodes)?;
         selection.find_lost_histories(&record, &mut below);
-        if at.is_none() {
-            selection.find_uploads(&record, &listed, &below);
-        }
+        selection.find_uploads(&record, &listed, &below);
         if at.is_some() && selection.files.is_none() && !selection.lost.contains(FILES) {
             let has_database = below.databases.iter().any(|(_, database)| existed(database, at));
-            if !has_database && selection.lost.is_empty() && only.is_everything() {
+            let is_unfinished =
+                !selection.uploads.0.is_empty() && !below.databases.iter().any(|(_, it)| existed(it, None));
+            if !has_database && !is_unfinished && selection.lost.is_empty() && only.is_everything() {
                 return Err(exit::with(Status::Wrong, format!("nothing was stored at {url} by that time")));
             }
-            if below.has_files() {
+            if below.has_files() && !selection.uploads.0.contains(FILES) {
                 eprintln!("highwater: warning: the other files were not protected at that time");
             }
         }
@@ -173,16 +173,21 @@ impl Selection {
             let is_unlisted = !listed.contains(*name) && self.only.matches(name) && !self.lost.contains(*name);
             !name.is_empty() && (chosen.contains(*name) || is_unlisted)
         };
-        self.uploads.0 = record.transfers.iter().filter(is_wanted).cloned().collect();
+        let databases = Vec::from_iter(record.transfers.iter().filter(is_wanted).cloned());
+        self.uploads.0.extend(databases);
         // A name that selects a database needs no file.
         let is_database = |name: &String| !name.is_empty() && self.only == Selector::Path(name.into());
-        if self.files.as_ref().is_some_and(files::is_unfinished) && !chosen.iter().any(is_database) {
-            self.uploads.0.insert(FILES.to_owned());
+        if chosen.iter().any(is_database) {
+            self.uploads.0.remove(FILES);
         }
     }
 
     fn read_files(&mut self, url: &str, nodes: Option<&Nodes>) -> Result<()> {
-        let damage = match (Stored::salvage(url, &files::options(nodes)), self.at) {
+        let latest = Stored::salvage(url, &files::options(nodes));
+        if latest.as_ref().is_ok_and(|latest| latest.as_ref().is_some_and(files::is_unfinished)) {
+            self.uploads.0.insert(FILES.to_owned());
+        }
+        let damage = match (latest, self.at) {
             // The catalog's root is lost or corrupt, which costs no database.
             (Err(error), _) if error.kind() == Code::Rejected => error,
             (Ok(Some(latest)), Some(time)) => {

@@ -9,6 +9,7 @@ use super::local::disk::{Disk, as_changed, stat_of};
 use super::local::journal::Journal;
 use super::local::mappings::holds_data;
 use super::local::mounts::Mounts;
+use super::move_warnings::MoveWarnings;
 use super::name::Name;
 use super::open_files::{OpenFiles, RECENT_MAX};
 use super::store::writer::{Activity, Writer};
@@ -21,7 +22,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Condvar, Mutex, Once, OnceLock};
+use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 use std::{fmt, io};
@@ -53,7 +54,7 @@ pub(crate) struct Barrier {
     rounds: AtomicUsize,
     /// The last cut is stored, so the databases may send all that they have.
     pub is_lifted: AtomicBool,
-    move_warning: Once,
+    move_warnings: MoveWarnings,
 }
 
 /// While it exists, each change starts a cut at once. A round's commits may follow files that came after its ticket.
@@ -82,7 +83,7 @@ impl Barrier {
             retention: Mutex::default(),
             rounds: AtomicUsize::new(0),
             is_lifted: AtomicBool::new(false),
-            move_warning: Once::new(),
+            move_warnings: MoveWarnings::new(),
         })
     }
 
@@ -93,7 +94,8 @@ impl Barrier {
         let mut closed = BTreeSet::new();
         let mut touched = Vec::new();
         let open = |name: &Name| self.disk.open_after_append(name);
-        match watcher.read_events(|path| _ = closed.insert(path.to_owned()), |old, new| self.warn_of_move(old, new)) {
+        let on_move = |old: &Path, new: &Path| self.move_warnings.check(&self.disk, old, new);
+        match watcher.read_events(|path| _ = closed.insert(path.to_owned()), on_move) {
             Ok(Some(paths)) => {
                 for path in paths {
                     let Some(name) = Name::within(&self.disk.root, &path) else { continue };
@@ -168,28 +170,6 @@ impl Barrier {
     fn stamp_of(&self, name: &Name) -> Option<Stamp> {
         let stat = stat_of(&self.disk.path(name).symlink_metadata().ok()?)?;
         (stat.kind == Kind::File).then_some(stat.stamp)
-    }
-
-    /// It warns once, because a program may fill its cache that way.
-    fn warn_of_move(&self, old: &Path, new: &Path) {
-        let Disk { root, excluded, .. } = &self.disk;
-        let (Some(old), Some(new)) = (Name::within(root, old), Name::within(root, new)) else { return };
-        if self.move_warning.is_completed() || self.disk.ignores(&old) {
-            return;
-        }
-        // A reading spares a stored file only at its path, which a move of its folder changes too.
-        let spared = excluded.spared_below(old.path()).map(|rest| (old.path().join(rest), new.path().join(rest)));
-        let mut moves = std::iter::once((old.path().to_owned(), new.path().to_owned())).chain(spared);
-        if let Some((old, new)) = moves.find(|(_, new)| excluded.matches(root, new)) {
-            let (old, new) = (old.display(), new.display());
-            self.move_warning.call_once(|| {
-                log!(
-                    "warning: {old} was moved to {new}, which --exclude leaves out. Each such move counts as a deletion, \
-                     and what was stored under the old name stays in the history. If that is a secret's temporary copy, \
-                     exclude its name too"
-                );
-            });
-        }
     }
 
     pub fn watch(&self, folder: &Name) -> io::Result<()> {

@@ -18,6 +18,7 @@ mod format;
 mod handover;
 mod local;
 mod losses;
+mod move_warnings;
 mod name;
 mod open_files;
 mod opening;

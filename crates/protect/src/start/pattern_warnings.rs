@@ -34,7 +34,14 @@ pub(super) fn warn_of_dropped(patterns: &[String], last: &[String], directory: &
         let plain = Vec::from_iter(readings::of(pattern, directory).iter().map(|reading| readings::as_plain(reading)));
         !plain.is_empty() && plain.iter().all(|plain| plain.as_ref().is_some_and(|plain| patterns.contains(plain)))
     };
-    for dropped in last.iter().filter(|pattern| !patterns.contains(pattern) && !is_replaced(pattern)) {
+    let is_widened = |pattern: &str| {
+        pattern.strip_prefix('/').is_some_and(|path| {
+            !path.contains(glob::WILDCARDS)
+                && readings::of(pattern, directory).is_empty()
+                && is_excluded(patterns, path.as_ref())
+        })
+    };
+    for dropped in last.iter().filter(|it| !patterns.contains(it) && !is_replaced(it) && !is_widened(it)) {
         log!(
             "warning: the last run had {}, and this one does not. What only that left out is now uploaded",
             flag(dropped)

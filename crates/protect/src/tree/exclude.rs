@@ -65,6 +65,16 @@ impl Exclusions {
         files.filter_map(move |name| Path::new(name).strip_prefix(folder).ok().filter(|_| Path::new(name) != folder))
     }
 
+    /// What the patterns with a path from the root name in `folder`, as patterns from there.
+    pub fn named_below(&self, folder: &Path) -> impl Iterator<Item = String> {
+        let paths = self.plain.iter().chain(self.readings.keys()).filter(|pattern| !pattern.starts_with('!'));
+        paths.filter_map(move |pattern| {
+            let mut names = pattern.trim_start_matches("./").trim_matches('/').split('/');
+            let leads_there = folder.iter().all(|name| names.next().is_some_and(|it| glob_matches(it, name)));
+            Some(Vec::from_iter(names).join("/")).filter(|rest| leads_there && !rest.is_empty())
+        })
+    }
+
     /// Whether a pattern that begins with `!` names this path, as in `.gitignore`. No reading may leave out what the
     /// user means to keep.
     pub fn is_negated(&self, path: &Path, is_folder: bool) -> bool {

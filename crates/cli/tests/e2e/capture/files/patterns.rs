@@ -281,6 +281,33 @@ fn a_spared_file_that_moves_with_its_folder_is_named() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_excluded_file_that_moves_out_of_its_pattern_is_named() {
+    for (pattern, is_named) in [("data/conf/.env", true), ("/conf/*.env", true), ("/*/.env", false), (".env", false)] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/conf/.env", "secret");
+        let gated = place.gated(&format!("URL data/ --files --exclude '{pattern}'"));
+        confirm(&gated);
+        fs::rename(place.path("data/conf"), place.path("data/old")).unwrap();
+        confirm(&gated);
+        let log = gated.capture.stop();
+        assert_eq!(log.contains("conf was moved to old, so --exclude no longer leaves out old/"), is_named, "{log}");
+        assert_eq!(listed(&place, "URL").contains(".env"), is_named);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_wider_pattern_is_not_taken_for_a_dropped_one() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/.env", "secret");
+    write(&place, "data/photo", "tea");
+    place.run("protect --files URL data/ --exclude /.env -- true").ok();
+    assert!(!place.run("protect URL data/ --exclude .env -- true").fails(0, &[]).contains("the last run had"));
+    place.run("protect URL data/ --exclude /.env -- true").fails(0, &["the last run had --exclude .env"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn push_leaves_an_excluded_database_here() {
     for files in ["", "--files"] {
         let place = Place::new(Kind::Folder);

@@ -139,7 +139,9 @@ fn an_unfinished_first_upload_is_no_complete_restore() {
         assert_eq!(page["unfinished"], if flags.is_empty() { json!(["large.db"]) } else { json!(["", "large.db"]) });
         assert_eq!(place.path("copy/small.db").exists(), has_earlier_run);
         place.run("ls URL").fails(6, &["large.db"]);
+        place.run("restore URL past/ --at '0s ago'").fails(status, &["the first upload of large.db"]);
         if has_earlier_run {
+            place.run("ls URL --at '0s ago'").fails(6, &["the first upload of large.db"]);
             place.run("restore URL part/ --only small.db").ok();
         } else if !flags.is_empty() {
             let shown = String::from_utf8(place.run("status URL").stdout).unwrap();

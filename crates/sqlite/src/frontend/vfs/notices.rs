@@ -15,12 +15,15 @@ pub(crate) struct Observation {
     pub trouble: String,
     pub acknowledged: LogPosition,
     pub pending_commits: u64,
+    /// Rises while large uploads cross the link to its bucket, also those of other databases and of files.
+    pub link_progress: u64,
 }
 
 #[derive(Default)]
 pub(crate) struct NoticeTracker {
     /// When replication stopped making progress, and at which position.
     stuck_since: Option<(u64, LogPosition)>,
+    link_progress: u64,
     reported_blocked: bool,
     reported_stop: bool,
 }
@@ -37,6 +40,11 @@ impl NoticeTracker {
         if progressed || (!failing && seen.pending_commits == 0) {
             self.stuck_since = None;
             return std::mem::take(&mut self.reported_blocked).then(|| "replication has resumed".to_owned());
+        }
+        // Uploads that share a slow link all end late.
+        let has_link_moved = std::mem::replace(&mut self.link_progress, seen.link_progress) != seen.link_progress;
+        if has_link_moved && !failing {
+            self.stuck_since = Some((now_ms, seen.acknowledged));
         }
         let (since, _) = *self.stuck_since.get_or_insert((now_ms, seen.acknowledged));
         let limit_ms = if failing { FAILING_MS } else { STALLED_MS };
@@ -73,7 +81,13 @@ mod tests {
     use super::*;
 
     fn seen(trouble: &str, acknowledged: u64, pending_commits: u64) -> Observation {
-        Observation { stop: None, trouble: trouble.into(), acknowledged: LogPosition(acknowledged), pending_commits }
+        Observation {
+            stop: None,
+            trouble: trouble.into(),
+            acknowledged: LogPosition(acknowledged),
+            pending_commits,
+            link_progress: 0,
+        }
     }
 
     #[test]
@@ -83,6 +97,18 @@ mod tests {
         assert_eq!(Vec::from_iter(outage), ["replication is blocked (retrying); 2 commits are unsent"]);
         assert_eq!(watch.observe(61_000, &seen("", 9, 1)).as_deref(), Some("replication has resumed"));
         assert_eq!(watch.observe(62_000, &seen("", 9, 0)), None);
+    }
+
+    #[test]
+    fn slow_link_is_silent_until_it_stops_or_fails() {
+        for (trouble, moving_seconds, first_line_at) in [("", 30, 35), ("retrying", 60, 2)] {
+            let mut watch = NoticeTracker::default();
+            let at = |second: u64| Observation { link_progress: second.min(moving_seconds), ..seen(trouble, 5, 1) };
+            assert_eq!(
+                (0..60).find(|second| watch.observe(second * 1_000, &at(*second)).is_some()),
+                Some(first_line_at)
+            );
+        }
     }
 
     #[test]

@@ -147,6 +147,8 @@ impl OpenDatabase {
             trouble: self.replication.as_ref().map(|replication| replication.trouble()).unwrap_or_default(),
             acknowledged: progress.acknowledged,
             pending_commits,
+            // The extension cannot use a bucket.
+            link_progress: 0,
         }
     }
 

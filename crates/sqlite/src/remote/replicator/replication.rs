@@ -169,6 +169,11 @@ impl Replication {
         self.backend.as_deref().is_some_and(Backend::needs_repair)
     }
 
+    /// Rises while large uploads cross the link to its bucket.
+    pub(crate) fn link_progress(&self) -> u64 {
+        self.backend.as_deref().map_or(0, Backend::upload_progress)
+    }
+
     /// Whether the stream will never take another commit.
     pub(crate) fn is_stream_closed(&self) -> bool {
         self.driver.is_stream_closed.load(SeqCst)

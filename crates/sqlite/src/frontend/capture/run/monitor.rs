@@ -149,6 +149,7 @@ impl Monitor {
             trouble: mirror.replication.trouble(),
             acknowledged: progress.acknowledged,
             pending_commits: progress.last_lsn - progress.acknowledged_lsn,
+            link_progress: mirror.replication.link_progress(),
         };
         if !seen.trouble.is_empty() && Report::load(&mirror.engine.shared).staleness().is_some() {
             // The round trip stops a mirror that was fenced while it was idle.

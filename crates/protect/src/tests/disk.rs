@@ -125,6 +125,10 @@ impl Files for SharedDisk {
         Ok(Head { bytes, file_bytes })
     }
 
+    fn length(&self, file: &Path) -> io::Result<u64> {
+        Ok(self.head(file, 0)?.file_bytes)
+    }
+
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
         Ok(path.to_owned())
     }

@@ -52,7 +52,7 @@ pub enum Uncovered {
     LinkToDatabase,
     /// A file that this user cannot read.
     Unreadable,
-    /// A directory that this user cannot read, or such a file with a `-wal`.
+    /// A directory that this user cannot read, or such a file with a `-wal` or with the length of a database.
     Hidden,
     /// SQLite writes it, or it has taken the name of a database, but its header is encrypted.
     Encrypted,

@@ -29,6 +29,8 @@ pub(crate) trait Files {
     fn kind(&self, path: &Path) -> io::Result<Kind>;
     fn entries(&self, directory: &Path) -> io::Result<Vec<PathBuf>>;
     fn head(&self, file: &Path, bytes: usize) -> io::Result<Head>;
+    /// It needs no right to read the file.
+    fn length(&self, file: &Path) -> io::Result<u64>;
     fn resolve(&self, link: &Path) -> io::Result<PathBuf>;
     fn has_hard_links(&self, file: &Path) -> bool;
     fn is_writable(&self, directory: &Path) -> bool;
@@ -72,6 +74,10 @@ impl Files for OsFiles {
         let mut bytes = Vec::with_capacity(bytes_max);
         (&file).take(bytes_max as u64).read_to_end(&mut bytes)?;
         Ok(Head { bytes, file_bytes: file.metadata()?.len() })
+    }
+
+    fn length(&self, file: &Path) -> io::Result<u64> {
+        Ok(file.metadata()?.len())
     }
 
     fn resolve(&self, link: &Path) -> io::Result<PathBuf> {

@@ -218,9 +218,12 @@ impl<F: Files> Walk<'_, F> {
 
     fn unreadable(&self, path: &Path) -> Uncovered {
         let is_file = self.files.kind(path).is_ok_and(|kind| kind == Kind::File);
+        // Only its length shows a closed database, or one in rollback mode.
+        let has_whole_pages = |bytes: u64| bytes > 0 && bytes.is_multiple_of(classify::PAGE_BYTES_MIN);
+        let may_be_database =
+            || self.files.exists(&with_suffix(path, "-wal")) || self.files.length(path).is_ok_and(has_whole_pages);
         // Every ext4 volume has that directory, and only root may read it.
-        let may_hold_commits =
-            if is_file { self.files.exists(&with_suffix(path, "-wal")) } else { !path.ends_with("lost+found") };
+        let may_hold_commits = if is_file { may_be_database() } else { !path.ends_with("lost+found") };
         if may_hold_commits { Uncovered::Hidden } else { Uncovered::Unreadable }
     }
 }

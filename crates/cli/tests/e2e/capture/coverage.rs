@@ -3,9 +3,9 @@
 use super::directories::confirm;
 use super::forms::await_verdict;
 use super::place::{Kind, Place};
-use super::site::{CREATE, ROWS};
+use super::site::{CREATE, ROWS, Running};
 use crate::content::stock_write;
-use crate::fixture::{free_port, signal};
+use crate::fixture::{ProcessOutput, free_port, program, signal, wait_for};
 use rusqlite::Connection;
 use rustix::process::Signal;
 use std::fs::{self, Permissions};
@@ -156,4 +156,31 @@ fn link_that_leads_elsewhere_during_the_run_ends_protection() {
         assert!(!running.ends(0, "start again with --adopt").contains("all changes"));
         place.sql(&format!("URL {path} --adopt"), "new/a.db", ROWS).ok();
     }
+}
+
+/// Only a `-wal` beside it counted, so a database in rollback mode passed for a plain file.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn unreadable_file_that_may_be_a_database_is_not_protected() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/key", "secret");
+    stock_write(&place.path("data/a.db"), CREATE);
+    let hide = |name| fs::set_permissions(place.path(name), Permissions::from_mode(0o200)).unwrap();
+    hide("data/key");
+    let is_root = rustix::process::geteuid().is_root();
+    let restriction = if is_root { "--bounding-set=-dac_override,-dac_read_search" } else { "--no-new-privs" };
+    let unprivileged = |words: &[&str]| {
+        let mut command = program("setpriv");
+        command.args([restriction, env!("CARGO_BIN_EXE_highwater")]).args(words).current_dir(place.path(""));
+        command
+    };
+    let status = || ProcessOutput::of(&mut unprivileged(&["db", "status", "data", "--check"]), b"").status;
+    let running = Running::ready(&mut unprivileged(&["protect", &place.url, "data/"]));
+    wait_for("the verdict", || (status() == 0).then_some(()));
+    stock_write(&place.path("hidden.db"), CREATE);
+    hide("hidden.db");
+    fs::rename(place.path("hidden.db"), place.path("data/hidden.db")).unwrap();
+    assert_eq!(status(), 5);
+    let log = running.stop();
+    assert!(log.contains("hidden.db cannot be read") && !log.contains("all changes"), "{log}");
 }

@@ -47,6 +47,7 @@ pub(super) fn way_back(url: &str, catalog: &Catalog) -> Option<String> {
         "It precedes the retention window, so its databases may be newer".to_owned()
     };
     Some(format!(
-        "`highwater db restore {url} whole/ {flags}` restores the last whole state, without any later write. {rest}"
+        "Deletions wait for uploads, so the stored directory may also have paths that the program has deleted or renamed. \
+         `highwater db restore {url} whole/ {flags}` restores the last whole state, without any later write. {rest}"
     ))
 }

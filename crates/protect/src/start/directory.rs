@@ -1,7 +1,7 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
 use super::outage::outlast;
-use super::pattern_warnings::warn_of_dropped;
+use super::pattern_warnings::{warn_of_dropped, warn_of_newly_excluded};
 use super::{Planned, Ready, Start, clashes, empty, moved, unfinished, vacated};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
@@ -14,10 +14,10 @@ use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
 use crate::record::{FILES, describe_loss, warn_if_damaged};
 use crate::roster::Roster;
-use crate::tree::Tree;
 use crate::tree::classify::{CAPTURE_SUFFIX, has_stream};
 use crate::tree::exclude::Exclusions;
 use crate::tree::files::OsFiles;
+use crate::tree::{Tree, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{DirectoryStream, Started, WriterRecord, awaits_first_upload, create_directories};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -58,6 +58,11 @@ pub(super) fn open(root: PathBuf, excluded: &Exclusions) -> Result<Tree<OsFiles>
     Ok(Tree::new(OsFiles(Some(watcher)), root, excluded))
 }
 
+/// Whether no run has begun to capture this database.
+fn is_unseen(file: &Path) -> bool {
+    !has_stream(&OsFiles::default(), file) && DirectoryRecord::load(file).is_none()
+}
+
 /// Ends the captures of the databases that another machine has deleted during this start. It removes those that were
 /// `absent` before. The others are set aside like any outdated file.
 fn drop_deleted(start: &Start<'_>, is_deleted: impl Fn(&Path) -> bool, absent: &BTreeSet<PathBuf>) -> Result<()> {
@@ -96,10 +101,14 @@ impl DirectoryStart<'_> {
         let remembered = Remembered::load(&directory.root);
         let mut found = self.tree.scan(&|file| named.contains(file) || remembered.is_plain_file(file))?;
         found.captured.retain(|file| !named.contains(file));
-        let last_patterns = last_exclusions(&directory.root, || found.captured.clone()).plain;
-        warn_of_dropped(&directory.excluded.plain, &last_patterns, &start.config.path);
+        let last_excluded = last_exclusions(&directory.root, || found.captured.clone());
+        warn_of_dropped(&directory.excluded.plain, &last_excluded.plain, &start.config.path);
         let left_out = Vec::from_iter(found.captured.extract_if(.., |file| self.tree.is_excluded(file)));
-        let timeout = if found.captured.is_empty() { start.config.options.timeout } else { Duration::ZERO };
+        warn_of_newly_excluded(&left_out, &last_excluded, &directory.root);
+        // A database that no run has seen may be an old copy. Only `--gate-max-wait` runs the program on that at once.
+        let waits_for_unseen = start.config.gate.max_wait.is_none() && found.databases.iter().any(|it| is_unseen(it));
+        let must_wait = found.captured.is_empty() || waits_for_unseen;
+        let timeout = if must_wait { start.config.options.timeout } else { Duration::ZERO };
         let has_hung = &directory.ownership.has_hung;
         let listed = if has_hung.load(SeqCst) && !found.captured.is_empty() && !remembered.needs_store(&found.captured)
         {
@@ -159,12 +168,8 @@ impl DirectoryStart<'_> {
         if local.is_empty() {
             self.prepare_takeover()?;
         }
-        // A first upload needs the server, so new databases join as if the program had just created them.
         if !is_listed {
-            // A file that no run has seen may be an old copy. Only `--gate-max-wait` lets the program run on that.
-            let may_join = |file: &Path| start.config.gate.max_wait.is_some() || DirectoryRecord::load(file).is_some();
-            let joins_later = |file: &PathBuf| !has_stream(&OsFiles::default(), file) && may_join(file);
-            self.tree.revisited.extend(files.extract_if(.., joins_later));
+            self.join_later(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)).collect());
         }
         clashes::resolve(&mut files, directory, &start.config.options)?;
         vacated::warn_of_deleted(&files, &record.deleted, directory, &start.config.options);
@@ -219,6 +224,17 @@ impl DirectoryStart<'_> {
             record: is_listed.then_some(record),
             ..Ready::default()
         })
+    }
+
+    /// A first upload needs the server, so in an outage these databases join as if the program had just created them.
+    fn join_later(&mut self, databases: BTreeSet<PathBuf>) {
+        let unseen = databases.iter().filter(|file| is_unseen(file));
+        let unseen = Vec::from_iter(unseen.map(|file| self.tree.relative(file).display().to_string()));
+        if !unseen.is_empty() {
+            let url = &self.directory.ownership.url;
+            log!("warning: these databases are compared with {url} only once that responds: {}", names(&unseen));
+        }
+        self.tree.revisited.extend(databases);
     }
 
     /// The work that must not wait until the old machine is fenced.

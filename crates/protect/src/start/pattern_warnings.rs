@@ -1,9 +1,9 @@
 //! Warns of patterns that do not do what they seem to.
 
-use crate::tree::exclude::is_excluded;
-use crate::tree::{coverage, glob, readings};
+use crate::tree::exclude::{Exclusions, is_excluded};
+use crate::tree::{coverage, glob, names, readings};
 use highwater_sqlite::capture::quoted;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// These are more likely left from a list, a variable or a regular expression than part of a name.
 const LITERAL_SIGNS: &str = ",;|$'\"";
@@ -45,6 +45,19 @@ pub(super) fn warn_of_dropped(patterns: &[String], last: &[String], directory: &
         log!(
             "warning: the last run had {}, and this one does not. What only that left out is now uploaded",
             flag(dropped)
+        );
+    }
+}
+
+/// A pattern such as `*.db` may have been meant for other files. `databases` have been captured, and are left out now.
+pub(super) fn warn_of_newly_excluded(databases: &[PathBuf], last: &Exclusions, root: &Path) {
+    let new = databases.iter().filter_map(|file| file.strip_prefix(root).ok()).filter(|name| !last.matches(root, name));
+    let new = Vec::from_iter(new.map(|name| name.display().to_string()));
+    if !new.is_empty() {
+        log!(
+            "warning: --exclude leaves out these databases, which were replicated until now: {}. Their later commits are \
+             not stored",
+            names(&new)
         );
     }
 }

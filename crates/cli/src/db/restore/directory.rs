@@ -128,10 +128,11 @@ pub(super) fn restore(
         && !unfinished.contains(FILES)
         && (report.paths > 0 || databases.is_empty())
     {
+        let (root, other) = (root.display(), if databases.is_empty() { "" } else { "other " });
         match report.paths.saturating_sub(report.problems.len()) {
-            0 => println!("{} holds no other stored file", root.display()),
-            1 => println!("{} holds 1 other stored file or folder", root.display()),
-            count => println!("{} holds {count} other stored files and folders", root.display()),
+            0 => println!("{root} holds no {other}stored file"),
+            1 => println!("{root} holds 1 {other}stored file or folder"),
+            count => println!("{root} holds {count} {other}stored files and folders"),
         }
     }
     let report = report.unwrap_or_default();

@@ -416,6 +416,24 @@ fn database_that_appeared_in_an_outage_blocks_no_restart_in_it() {
     }
 }
 
+/// With `--files`, a copy that SQLite has not used is a plain file, which only a listing or an orderly end can show.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_no_run_has_captured_only_delays_a_restart_in_an_outage() {
+    for flags in ["", "--files"] {
+        let (mut place, gated) = in_an_outage(flags);
+        drop(gated);
+        fs::copy(place.path(SECOND), place.path("data/copy.db")).unwrap();
+        let running = place.sidecar(&format!("URL data/ --timeout-s 1 {flags}"));
+        assert!(running.log().contains("only once that responds: copy.db"), "{}", running.log());
+        place.set_down(false);
+        wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+        running.stop();
+        place.run("db restore URL copy/").ok();
+        assert_eq!(stock(&place.path("copy/copy.db"), ROWS), "2\n");
+    }
+}
+
 /// The verdict was "protected" while the catalog still made a restore leave that database out.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]

@@ -308,6 +308,19 @@ fn a_wider_pattern_is_not_taken_for_a_dropped_one() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_new_pattern_names_the_databases_that_it_stops_replicating() {
+    for files in ["", "--files"] {
+        let place = Place::new(Kind::Folder);
+        place.sql(&format!("URL data/ {files}"), "data/app.db", CREATE).ok();
+        for is_first in [true, false] {
+            let start = place.run("protect --quiet URL data/ --exclude '*.db' -- true");
+            assert_eq!(start.fails(0, &[]).contains("were replicated until now: app.db"), is_first);
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn push_leaves_an_excluded_database_here() {
     for files in ["", "--files"] {
         let place = Place::new(Kind::Folder);

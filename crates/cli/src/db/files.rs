@@ -157,6 +157,9 @@ pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: 
         page.set(&report)?;
     } else if report.problems.is_empty() && report.damage.is_none() {
         println!("{} can be restored, and every checksum matches", counted(report.paths, "path"));
+        if !report.pending.is_empty() {
+            println!("but a restore lacks the latest contents of {}", counted(report.pending.len(), "path"));
+        }
     }
     if let Some(damage) = report.damage {
         return Err(exit::coded(Code::Damaged, damage));

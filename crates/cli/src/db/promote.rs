@@ -46,7 +46,7 @@ fn promote(file: &Path, json: bool) -> Result<Value> {
     if captured::is_captured(file) {
         return Err(exit::with(
             Status::Wrong,
-            format!("{name} is captured, and becomes the writer when `db exec` starts"),
+            format!("{name} is captured, and becomes the writer when `protect` or `db exec --capture` starts"),
         ));
     }
     let Promoted { changed, epoch, commit, .. } = highwater_sqlite::promote::promote(file).map_err(exit::of)?;

@@ -235,7 +235,9 @@ fn list(config: &Config, catalog: &dyn Catalog, timeout: Duration) -> Result<BTr
     let databases =
         listing.databases.union(&members).filter(|name| !files.as_ref().is_some_and(|files| files.is_deleted(name)));
     let everything = Selector::Path(PathBuf::new());
-    let others = files.iter().flat_map(|files| files.list(&everything)).map(|listed| (listed.path.into(), listed.kind));
+    // A user may have interrupted a file's first upload in order to exclude it.
+    let others = files.iter().flat_map(|files| files.list(&everything)).filter(|listed| listed.bytes.is_some());
+    let others = others.map(|listed| (listed.path.into(), listed.kind));
     Ok(databases.map(|name| (name.into(), PathKind::Database)).chain(others).collect())
 }
 

@@ -7,6 +7,7 @@ use crate::capture::site::{CREATE, ROWS, Running, insert};
 use crate::content::{stock, stock_write};
 use crate::fixture::wait_for;
 use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
@@ -317,6 +318,25 @@ fn a_new_pattern_names_the_databases_that_it_stops_replicating() {
             assert_eq!(start.fails(0, &[]).contains("were replicated until now: app.db"), is_first);
         }
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_file_whose_upload_was_interrupted_does_not_count_as_stored() {
+    let place = Place::new(Kind::Server);
+    write(&place, "data/photo", "tea");
+    let gated = place.gated("URL data/ --files --files-wait 100kB");
+    confirm(&gated);
+    place.link.stalls_uploads.store(true, SeqCst);
+    write(&place, "dump", super::noise(1, 1 << 20));
+    fs::rename(place.path("dump"), place.path("data/dump")).unwrap();
+    confirm(&gated);
+    drop(gated);
+    place.link.stalls_uploads.store(false, SeqCst);
+    let verified = place.run("db verify URL");
+    assert!(String::from_utf8_lossy(&verified.stdout).contains("a restore lacks the latest contents of 1 path"));
+    assert!(!place.run("protect URL data/ --exclude data/dump -- true").fails(0, &[]).contains("stored already"));
+    assert_eq!(listed(&place, "URL"), "photo");
 }
 
 #[test]

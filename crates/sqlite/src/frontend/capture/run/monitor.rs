@@ -131,9 +131,10 @@ impl Monitor {
         !self.usage.is_used() && was_opened(context, source)
     }
 
-    /// A short command ends before any warning is due.
+    /// A short command ends before any warning is due. The advice to adopt a file runs one that opens nothing.
     pub fn check_use_at_end(&self, context: &Context, source: &Source) {
         if self.warning.is_none()
+            && !context.options.adopt
             && !self.usage.is_used()
             && !was_opened(context, source)
             && !source.database.has_writer()

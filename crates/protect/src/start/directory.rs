@@ -101,10 +101,9 @@ impl DirectoryStart<'_> {
         let remembered = Remembered::load(&directory.root);
         let mut found = self.tree.scan(&|file| named.contains(file) || remembered.is_plain_file(file))?;
         found.captured.retain(|file| !named.contains(file));
-        let last_excluded = last_exclusions(&directory.root, || found.captured.clone());
-        warn_of_dropped(&directory.excluded.plain, &last_excluded.plain, &start.config.path);
-        let left_out = Vec::from_iter(found.captured.extract_if(.., |file| self.tree.is_excluded(file)));
-        warn_of_newly_excluded(&left_out, &last_excluded, &directory.root);
+        let last_patterns = last_exclusions(&directory.root, || found.captured.clone()).plain;
+        warn_of_dropped(&directory.excluded.plain, &last_patterns, &start.config.path);
+        let left_out = BTreeSet::from_iter(found.captured.extract_if(.., |file| self.tree.is_excluded(file)));
         // A database that no run has seen may be an old copy. Only `--gate-max-wait` runs the program on that at once.
         let waits_for_unseen = start.config.gate.max_wait.is_none() && found.databases.iter().any(|it| is_unseen(it));
         let must_wait = found.captured.is_empty() || waits_for_unseen;
@@ -213,9 +212,7 @@ impl DirectoryStart<'_> {
         } else if is_listed {
             Remembered::forget(&directory.root, &start.config.options)?;
         }
-        for file in &left_out {
-            DirectoryRecord::set_excluded(file, &directory.excluded);
-        }
+        self.record_exclusions(left_out);
         let recorded = &record.members & &self.stored;
         let roster = Roster::new(directory.ownership.clone(), start.launcher.registry.clone(), recorded);
         Ok(Ready {
@@ -224,6 +221,18 @@ impl DirectoryStart<'_> {
             record: is_listed.then_some(record),
             ..Ready::default()
         })
+    }
+
+    /// `left_out` are the captured databases that the walk has found, and that are excluded.
+    fn record_exclusions(&self, mut left_out: BTreeSet<PathBuf>) {
+        let Directory { root, excluded, .. } = self.directory;
+        // No walk enters an excluded folder.
+        let stored = self.stored.iter().filter(|name| *name != FILES).map(|name| root.join(name));
+        left_out.extend(stored.filter(|file| self.tree.is_excluded(file)));
+        warn_of_newly_excluded(&left_out, root);
+        for file in &left_out {
+            DirectoryRecord::set_excluded(file, excluded);
+        }
     }
 
     /// A first upload needs the server, so in an outage these databases join as if the program had just created them.

@@ -1,8 +1,10 @@
 //! Warns of patterns that do not do what they seem to.
 
-use crate::tree::exclude::{Exclusions, is_excluded};
+use crate::inventory::DirectoryRecord;
+use crate::tree::exclude::is_excluded;
 use crate::tree::{coverage, glob, names, readings};
 use highwater_sqlite::capture::quoted;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// These are more likely left from a list, a variable or a regular expression than part of a name.
@@ -49,9 +51,11 @@ pub(super) fn warn_of_dropped(patterns: &[String], last: &[String], directory: &
     }
 }
 
-/// A pattern such as `*.db` may have been meant for other files. `databases` have been captured, and are left out now.
-pub(super) fn warn_of_newly_excluded(databases: &[PathBuf], last: &Exclusions, root: &Path) {
-    let new = databases.iter().filter_map(|file| file.strip_prefix(root).ok()).filter(|name| !last.matches(root, name));
+/// A pattern such as `*.db` may have been meant for other files. The `databases` are left out now.
+pub(super) fn warn_of_newly_excluded(databases: &BTreeSet<PathBuf>, root: &Path) {
+    let was_captured =
+        |name: &&Path| DirectoryRecord::load(&root.join(name)).is_some_and(|last| !last.excluded.matches(root, name));
+    let new = databases.iter().filter_map(|file| file.strip_prefix(root).ok()).filter(was_captured);
     let new = Vec::from_iter(new.map(|name| name.display().to_string()));
     if !new.is_empty() {
         log!(

@@ -310,12 +310,14 @@ fn a_wider_pattern_is_not_taken_for_a_dropped_one() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_new_pattern_names_the_databases_that_it_stops_replicating() {
-    for files in ["", "--files"] {
+    for (files, pattern) in [("", "*.db"), ("--files", "*.db"), ("", "tenant"), ("--files", "/tenant/*")] {
         let place = Place::new(Kind::Folder);
-        place.sql(&format!("URL data/ {files}"), "data/app.db", CREATE).ok();
+        write(&place, "data/tenant/photo", "tea");
+        place.sql(&format!("URL data/ {files}"), "data/tenant/app.db", CREATE).ok();
         for is_first in [true, false] {
-            let start = place.run("protect --quiet URL data/ --exclude '*.db' -- true");
-            assert_eq!(start.fails(0, &[]).contains("were replicated until now: app.db"), is_first);
+            let start = place.run(&format!("protect --quiet URL data/ --exclude '{pattern}' -- true"));
+            let is_named = start.fails(0, &[]).contains("were replicated until now: tenant/app.db");
+            assert_eq!(is_named, is_first, "{files} {pattern}");
         }
     }
 }

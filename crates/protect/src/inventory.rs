@@ -215,6 +215,12 @@ pub fn last_patterns(directory: &Path) -> Vec<String> {
     last_exclusions(&root, || scan().map(|found| found.captured).unwrap_or_default()).plain
 }
 
+/// Whether the last run on `root`, whose files are protected, has left out the path with this relative `name`.
+#[must_use]
+pub fn was_excluded(root: &Path, name: &Path) -> bool {
+    Remembered::exclusions(root).is_some_and(|excluded| excluded.matches(root, name))
+}
+
 /// The stream of the mirror beside `file`.
 pub(crate) fn bound_url(file: &Path) -> Option<String> {
     Some(bound_to(&OsDisk::default(), &capture::mirror_of(file)?).ok()??.url)

@@ -18,6 +18,11 @@ pub(super) fn root_of(path: &Path) -> Option<&Path> {
     path.ancestors().find(|folder| files::Status::of(folder).is_some())
 }
 
+/// Whether the last run on `root` has left `file` out.
+pub(super) fn is_excluded(root: &Path, file: &Path) -> bool {
+    file.strip_prefix(root).is_ok_and(|name| highwater_protect::inventory::was_excluded(root, name))
+}
+
 /// The command that sends the files of a stopped directory. Without its patterns, it would upload what they leave out.
 pub(super) fn sending_start(root: &Path, url: &str) -> String {
     let flags = key_flag(url) + &last_exclusions(root);
@@ -50,7 +55,7 @@ fn wait_explaining(
         if !status.running {
             let (directory, command) = (quoted(root.display()), sending_start(root, &status.url));
             let text = format!(
-                "{directory} may have unsent files, which must precede its commits. {command}, with your other flags, sends both"
+                "{directory} may have unsent files, which must precede its commits. {command}, with your other flags, sends them"
             );
             return Err(exit::with(Status::Failed, text));
         }

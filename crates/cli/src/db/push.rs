@@ -118,6 +118,11 @@ pub fn send_all(
         // What the mirror has is sent even if the file cannot be logged. Sending an outbox would write to the mirror.
         let logged = captured::log_changes(file, false);
         let pushed = match held_push::root_of(file) {
+            // `protect` sends no commit of such a database, but its rows may still name the files.
+            Some(root) if held_push::is_excluded(root, file) => {
+                held_push::await_files(root, timeout)?;
+                send_commits(&captured::bound(file), timeout, client, progress)?
+            }
             Some(root) => held_push::await_commits(root, &captured::bound(file), timeout)?,
             None => send_commits(&captured::bound(file), timeout, client, progress)?,
         };

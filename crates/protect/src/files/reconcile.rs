@@ -33,6 +33,7 @@ pub(crate) struct Reconciled {
     pub unstored: Vec<(Name, Stat)>,
     pub changes: Vec<Change>,
     pub lost: Vec<Name>,
+    pub excluded_databases: BTreeSet<Name>,
     pub restored: Amount,
 }
 

@@ -27,6 +27,8 @@ pub(crate) struct Survey {
     pub unconfirmed_extras: Vec<Name>,
     /// A pending file that the program updates in place. The stored state is then none to go back to.
     pub pending_store: Option<Name>,
+    /// The paths that are older than the stored ones, although the rest of the disk is not.
+    pub outdated: BTreeSet<Name>,
 }
 
 impl Survey {
@@ -82,7 +84,7 @@ impl Survey {
     /// After a crash, marks the differing paths that show no sign of it, and notes the extra files that do.
     pub fn find_tears(&mut self, crash: Crash, disk: &Disk, store: &Store, catalog: &Catalog) -> Result<()> {
         self.pending_store = catalog.pending.iter().find(|name| self.is_changed_store(name, disk, catalog)).cloned();
-        for (name, finding) in &mut self.findings {
+        for (name, finding) in self.findings.iter_mut().filter(|(name, _)| !self.outdated.contains(name)) {
             let Some(stat) = self.scan.paths.get(name) else { continue };
             if *finding == Finding::OtherContents && self.pending_store.is_some() {
                 // Only a file that was not written since it was stored can return without mixing two states.
@@ -122,7 +124,8 @@ impl Survey {
     /// Decides for all paths together whether a crash has left them usable.
     pub fn refine_origin(&self, origin: Origin) -> Origin {
         let (Origin::Crashed { until_ms }, None) = (origin, &self.pending_store) else { return origin };
-        let reverts_a_file = self.findings.keys().any(|name| match self.action(name, origin) {
+        let mut current = self.findings.keys().filter(|name| !self.outdated.contains(name));
+        let reverts_a_file = current.any(|name| match self.action(name, origin) {
             Action::SetAside => true,
             // A write that the crash has lost whole leaves only its modification time.
             Action::RestoreAttributes => !self.is_directory(name),
@@ -133,7 +136,8 @@ impl Survey {
 
     pub fn action(&self, name: &Name, origin: Origin) -> Action {
         let changed_ms = self.scan.paths.get(name).map_or(0, |stat| stat.stamp.changed_ms());
-        decide(origin.for_change_at(changed_ms), self.findings[name])
+        let origin = if self.outdated.contains(name) { Origin::Outdated } else { origin.for_change_at(changed_ms) };
+        decide(origin, self.findings[name])
     }
 
     /// Whether a path differs that matches none of `logs`.

@@ -1,5 +1,6 @@
 //! A stream outlives its database, so a name can have been both a database and a folder of databases. Only the later
-//! of the two can be restored to it. A name can also have become a symbolic link to another database.
+//! of the two can be restored to it. A name can also have become a symbolic link to another database, and a
+//! folder can have become a file.
 
 use crate::error::Result;
 use crate::member::Directory;
@@ -40,6 +41,28 @@ pub(super) fn resolve(files: &mut BTreeSet<PathBuf>, directory: &Directory, opti
         }
     }
     Ok(())
+}
+
+/// Removes and returns the databases below a file, which is here or `will_be_file` after the start.
+pub(super) fn leave_out_below_files(
+    files: &mut BTreeSet<PathBuf>,
+    directory: &Directory,
+    will_be_file: impl Fn(&Path) -> bool,
+) -> Result<BTreeSet<PathBuf>> {
+    let is_file = |path: &&Path| !path.is_dir() && (path.symlink_metadata().is_ok() || will_be_file(path));
+    let mut blocked = BTreeSet::new();
+    for file in files.iter() {
+        if let Some(other) = file.ancestors().skip(1).find(is_file) {
+            log!(
+                "warning: {} is not restored, because {} is no folder now",
+                directory.name(file)?.url,
+                other.display()
+            );
+            blocked.insert(file.clone());
+        }
+    }
+    files.retain(|file| !blocked.contains(file));
+    Ok(blocked)
 }
 
 fn last_commit(url: &str, options: &Options) -> Result<Option<Millis>> {

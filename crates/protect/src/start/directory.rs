@@ -170,7 +170,7 @@ impl DirectoryStart<'_> {
         if !is_listed {
             self.join_later(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)).collect());
         }
-        clashes::resolve(&mut files, directory, &start.config.options)?;
+        displaced.extend(self.resolve_clashes(&mut files)?);
         vacated::warn_of_deleted(&files, &record.deleted, directory, &start.config.options);
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {
@@ -223,12 +223,32 @@ impl DirectoryStart<'_> {
         })
     }
 
+    /// Leaves only the databases that can have their names, and returns those whose folder has become a file.
+    fn resolve_clashes(&mut self, files: &mut BTreeSet<PathBuf>) -> Result<BTreeSet<PathBuf>> {
+        if let Some(opening) = self.files {
+            opening.make_way_for(files)?;
+        }
+        clashes::resolve(files, self.directory, &self.start.config.options)?;
+        let will_be_file = |path: &Path| self.files.as_ref().is_some_and(|opening| opening.has_file(path));
+        let blocked = clashes::leave_out_below_files(files, self.directory, will_be_file)?;
+        let excluded = self.stored_and_excluded();
+        if let Some(opening) = self.files {
+            opening.record_deletions(&blocked);
+            opening.note_excluded(&excluded);
+        }
+        Ok(blocked)
+    }
+
+    /// No walk finds these databases, because none enters an excluded folder.
+    fn stored_and_excluded(&self) -> BTreeSet<PathBuf> {
+        let stored = self.stored.iter().filter(|name| *name != FILES).map(|name| self.directory.root.join(name));
+        stored.filter(|file| self.tree.is_excluded(file)).collect()
+    }
+
     /// `left_out` are the captured databases that the walk has found, and that are excluded.
     fn record_exclusions(&self, mut left_out: BTreeSet<PathBuf>) {
         let Directory { root, excluded, .. } = self.directory;
-        // No walk enters an excluded folder.
-        let stored = self.stored.iter().filter(|name| *name != FILES).map(|name| root.join(name));
-        left_out.extend(stored.filter(|file| self.tree.is_excluded(file)));
+        left_out.extend(self.stored_and_excluded());
         warn_of_newly_excluded(&left_out, root);
         for file in &left_out {
             DirectoryRecord::set_excluded(file, excluded);

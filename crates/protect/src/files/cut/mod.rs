@@ -65,6 +65,7 @@ impl<H: Host> Cutter<H> {
             unsent_times: BTreeMap::new(),
             is_closing: false,
             databases: BTreeSet::new(),
+            excluded_databases: BTreeSet::new(),
             deletions: Deletions::default(),
             awaited: None,
             incomplete_since: None,

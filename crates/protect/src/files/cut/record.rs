@@ -46,6 +46,13 @@ impl<H: Host> Cutter<H> {
         let is_displaced = |name: &Name| !is_wiped && (entries.contains_key(name) || name.ancestors().any(is_file));
         let displaced = self.deletions.databases.extract_if(.., |name, _| is_displaced(name));
         due.databases.extend(displaced.map(|(name, _)| name));
+        // No capture reports the end of an excluded one.
+        let is_stored_file = |name: Name| {
+            let entry = entries.get(&name).or_else(|| self.catalog.entries.get(&name));
+            entry.is_some_and(|entry| entry.content.kind() != Kind::Directory)
+        };
+        due.databases
+            .extend(self.excluded_databases.extract_if(.., |name| name.ancestors().skip(1).any(is_stored_file)));
 
         let mut marks = Vec::new();
         for name in std::mem::take(&mut self.draft.marked).into_iter().filter(|name| !name.is_root()) {

@@ -26,6 +26,8 @@ pub(crate) struct Cutter<H: Host> {
     pub unsent_times: BTreeMap<Name, Entry>,
     pub(super) is_closing: bool,
     pub(super) databases: BTreeSet<Name>,
+    /// The stored databases that a pattern leaves out.
+    pub excluded_databases: BTreeSet<Name>,
     pub(super) deletions: Deletions,
     /// The note that deletions wait for, with its pass.
     pub(super) awaited: Option<(u64, H::Commits)>,

@@ -1,5 +1,6 @@
 //! `.highwater/`: what the directory records of its last run, its status, and the files that a start has set aside.
 
+use super::added_patterns::AddedPatterns;
 use super::disk::Disk;
 use super::index::Index;
 use super::journal::Journal;
@@ -54,6 +55,8 @@ pub(crate) struct Record {
     pub closed_ms: Option<u64>,
     #[serde(flatten)]
     pub excluded: Exclusions,
+    #[serde(skip_serializing_if = "AddedPatterns::is_empty")]
+    pub added_patterns: AddedPatterns,
     /// The patterns of `--files-log`, for `db verify`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub logs: Vec<String>,

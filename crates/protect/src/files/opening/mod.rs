@@ -1,8 +1,10 @@
 //! The files' part of a start. It looks before any claim, and changes the directory only after all of them.
 
+mod excluded;
 mod late;
 mod notices;
 mod remembered;
+mod replaced_folders;
 
 pub(crate) use remembered::Remembered;
 
@@ -14,6 +16,7 @@ use crate::files::cut::Inbox;
 use crate::files::damage;
 use crate::files::entry::Kind;
 use crate::files::handover::Handover;
+use crate::files::local::added_patterns::{AddedPatterns, Returning};
 use crate::files::local::disk::{Disk, Scan};
 use crate::files::local::folder::{Folder, Record};
 use crate::files::local::index::Index;
@@ -53,6 +56,8 @@ pub(crate) struct Opening {
     pub(in crate::files) is_damaged: bool,
     /// Precedes every change of this start.
     began_ms: u64,
+    added_patterns: AddedPatterns,
+    returning: Returning,
     /// What an outage has left to compare later.
     scan: Option<Scan>,
     pub(in crate::files) reconciled: Reconciled,
@@ -86,9 +91,12 @@ impl Opening {
             sets_commits_aside: false,
             ahead: None,
             is_damaged: false,
+            added_patterns: AddedPatterns::default(),
+            returning: Returning::default(),
             scan: None,
             reconciled: Reconciled::default(),
         };
+        opening.compare_patterns()?;
         match has_catalog {
             Some(true) => opening.load()?,
             Some(false) => {}
@@ -166,6 +174,7 @@ impl Opening {
         }
         let disk = &self.barrier.disk;
         let mut survey = Survey::of(disk, databases, &replay.catalog, &self.index, &self.options)?;
+        survey.outdated.clone_from(self.outdated_paths());
         survey.find_tears(self.crash(until_ms), disk, &replay.store, &replay.catalog)?;
         if let Origin::Torn { .. } = survey.refine_origin(self.origin) {
             self.folder.locked().remove_journal();
@@ -219,8 +228,9 @@ impl Opening {
             self.origin = Origin::Adopted;
         }
         let deleted = BTreeSet::from_iter(catalog.deleted_databases.keys().map(|name| disk.path(name)));
-        let is_current = self.origin != Origin::Outdated || self.options.adopt;
-        let successors = if is_current { &deleted & local } else { BTreeSet::new() };
+        let is_current = |name: &&Name| self.origin_of(name) != Origin::Outdated || self.options.adopt;
+        let current = BTreeSet::from_iter(self.names(local).iter().filter(is_current).map(|name| disk.path(name)));
+        let successors = &deleted & &current;
         all.retain(|file| !deleted.contains(file) || successors.contains(file));
         if !self.origin.keeps_unsent_commits() && self.has_run() && !self.options.adopt {
             // If another machine has changed no file and neither has this one, its rows and files still belong together.
@@ -356,6 +366,7 @@ impl Opening {
         };
         let (index, downloaded) = (std::mem::take(&mut self.index), std::mem::take(&mut self.downloaded));
         let mut survey = Survey::of(disk, &databases, catalog, &index, &self.options)?;
+        survey.outdated.clone_from(self.outdated_paths());
         survey.find_deleted(&self.barrier.journal.locked());
         if let Origin::Crashed { until_ms } = self.origin {
             survey.find_tears(self.crash(until_ms), disk, store, catalog)?;
@@ -376,6 +387,7 @@ impl Opening {
         }
         plan.set_aside(disk, &folder, catalog, &databases)?;
         drop(folder);
+        self.warn_of_newly_excluded(catalog);
         self.explain(&plan, catalog, &(&self.names(absent) & &databases), &self.names(replaced));
         let mut lost = plan.lost(disk, catalog, origin);
         // A pending file that the program has deleted or renamed is no loss.
@@ -394,6 +406,7 @@ impl Opening {
             catalog.entries.keys().filter(|name| name.ancestors().any(|it| it.belongs_to(|it| databases.contains(it))));
         reconciled.changes.extend(shadowed.cloned().map(Change::Remove));
         reconciled.changes.append(&mut self.reconciled.changes);
+        reconciled.excluded_databases = std::mem::take(&mut self.reconciled.excluded_databases);
         self.reconciled = reconciled;
         // The time of a download or a handover is no lag.
         if matches!(self.origin, Origin::Unknown | Origin::Outdated) {
@@ -403,12 +416,20 @@ impl Opening {
     }
 
     fn record(&self, catalog: &Catalog, store: &Store) -> Record {
+        let mut added_patterns = self.added_patterns.clone();
+        match self.origin {
+            Origin::Outdated => added_patterns.mark_overtaken(),
+            // This catalog has never had the disk's files.
+            Origin::First | Origin::Unknown => added_patterns = AddedPatterns::default(),
+            _ => {}
+        }
         Record {
             url: self.url.clone(),
             incarnation: store.incarnation.get(),
             writers: vec![catalog.claim.writer],
             is_synced: true,
             excluded: self.barrier.disk.excluded.clone(),
+            added_patterns,
             logs: self.config.logs.clone(),
             mounts: self.mounts(),
             ..Record::default()

@@ -93,9 +93,13 @@ impl Opening {
                  {url} earlier/ --at {before}{key}` gives them"
             );
         }
+        let kept = || plan.with(Action::Upload).filter(|name| !plan.survey.is_directory(name));
+        if self.origin.wrote_last() {
+            self.warn_of_returning(kept(), catalog);
+            changed.retain(|name| !self.returning.continued.contains(name));
+        }
         // A backup that was copied back without its times shows only in its databases.
-        let kept = plan.with(Action::Upload).filter(|name| !plan.survey.is_directory(name));
-        if let Some((outdated, names)) = list(outdated).zip(list(kept)) {
+        if let Some((outdated, names)) = list(outdated).zip(list(kept())) {
             return log!(
                 "warning: the start has replaced {outdated} with what is stored, as after unpacking a backup. So these \
                  files may be as old, and are stored beside the newer rows: {names}. `highwater db restore {url} newer/ \

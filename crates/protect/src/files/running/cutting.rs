@@ -138,6 +138,10 @@ fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Member
     let departed = deleted.filter(|name| !catalog.deleted_databases.contains_key(name)).cloned().collect();
     let host = OsHost { shared, members, writer, reader, config: config.clone(), departed };
     let mut cutter = Cutter::new(host, catalog, reconciled.known, config.wait_bytes.unwrap_or(u64::MAX));
+    // A damaged catalog may lack the folder that has replaced a file.
+    if !is_damaged {
+        cutter.excluded_databases = reconciled.excluded_databases;
+    }
     if let Some(wait_bytes) = config.wait_bytes {
         let bytes: u64 = reconciled.unstored.iter().map(|(_, stat)| stat.stamp.bytes).sum();
         // After any later start, unsent commits may name the files.

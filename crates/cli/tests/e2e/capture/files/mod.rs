@@ -5,6 +5,7 @@ mod commands;
 mod costs;
 mod damage;
 mod disks;
+mod excluded_later;
 mod interruptions;
 mod logs;
 mod messages;

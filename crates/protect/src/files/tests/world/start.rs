@@ -139,7 +139,7 @@ impl World {
             findings,
             torn_extras,
             unconfirmed_extras,
-            pending_store: None,
+            ..Survey::default()
         };
         let origin = origin(&self.stored, last.as_ref());
         survey.find_deleted(&Journal::decode(&self.starts.lines));

@@ -187,6 +187,8 @@ pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> b
     let deadline = Instant::now() + server_timeout(context);
     while is_reachable
         && Instant::now() < deadline
+        // A stream that has moved never opens again.
+        && !mirror.replication.is_stream_closed()
         && mirror.replication.wait_until(RACE_PAUSE, |_| mirror.is_claimed()) == Ok(false)
     {
         // The replicator drops the request if it finds that the stream already has the pending commits.

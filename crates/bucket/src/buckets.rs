@@ -221,6 +221,14 @@ impl Buckets {
         stream.run(PROGRESS_TIMEOUT, None, async |log| log.abandon_if_root_is_lost().await)
     }
 
+    /// Lets this process read a stream that has a lost or corrupt root, and returns whether it now can. Its last slots
+    /// may be missing unnoticed, and every write to it then fails.
+    /// # Errors
+    /// A request failed.
+    pub fn read_without_root(&self, url: &str, content_type: &str) -> Result<bool> {
+        self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.infer_root(content_type).await)
+    }
+
     /// Whether this process has met a missing or corrupt object of the stream, even if a restore got around that.
     #[must_use]
     pub fn has_met_damage(&self, url: &str) -> bool {

@@ -65,13 +65,14 @@ pub enum Error {
     #[error(
         "the object root is missing, but other objects of the database are there. Restore it at the provider. If that \
          is impossible, start once with --adopt on the machine that wrote last, which uploads what that has and gives \
-         up the history. Any other copy needs a new URL"
+         up the history. Without that machine, a restore reads what is left. Any other copy needs a new URL"
     )]
     RootMissing,
     /// The root fails its checksum.
     #[error(
         "the object root is corrupt. Restore it at the provider. If that is impossible, start once with --adopt on the \
-         machine that wrote last, which uploads what that has and gives up the history. Any other copy needs a new URL"
+         machine that wrote last, which uploads what that has and gives up the history. Without that machine, a restore \
+         reads what is left. Any other copy needs a new URL"
     )]
     RootCorrupt,
     /// An object that the stream needs does not exist.

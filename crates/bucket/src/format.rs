@@ -230,6 +230,10 @@ pub(crate) fn is_incarnation(folder: &str) -> bool {
     is_reserved(folder) && folder.len() == 1 + NUMBER_DIGITS
 }
 
+pub(crate) fn parse_incarnation(folder: &str) -> Option<Incarnation> {
+    Incarnation::parse(folder.strip_prefix(RESERVED).filter(|_| is_incarnation(folder))?)
+}
+
 /// The folder for one part of a URL's path. A user's name must never pass for an incarnation's.
 pub(crate) fn escape(segment: &str) -> String {
     if is_reserved(segment) { format!("{RESERVED}{segment}") } else { segment.to_owned() }

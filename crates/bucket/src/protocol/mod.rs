@@ -7,6 +7,7 @@ mod audit;
 mod kept;
 mod lifecycle;
 mod read;
+mod root_inference;
 mod root_repair;
 mod snapshot;
 mod unlisted;
@@ -53,6 +54,8 @@ pub(crate) struct Memory {
     pub root: Option<Root>,
     /// The last one that was read, whose version saves a claim from reading it again.
     fetched: Option<Stored>,
+    /// Stands in for a lost root, for reads alone.
+    inferred_root: Option<Root>,
     /// The last read found no root.
     was_missing: bool,
     seen: Option<End>,
@@ -251,6 +254,10 @@ impl Log<'_> {
     }
 
     async fn load(&self, incarnation: Option<Incarnation>) -> Result<Stored> {
+        let inferred = self.memory().inferred_root.clone();
+        if let Some(root) = inferred {
+            return Ok(Stored { root, version: String::new() });
+        }
         let mut found = self.find_root().await;
         if matches!(found, Err(Error::RootMissing | Error::RootCorrupt)) && self.may_repair_root() {
             self.repair_root().await?;

@@ -106,3 +106,28 @@ fn root_of_format_version_2_decodes_only_with_valid_runs() {
         assert_eq!(Root::decode(stored.replace(valid, invalid).as_bytes()), Err(Error::RootCorrupt));
     }
 }
+
+#[test]
+fn every_retained_byte_and_the_snapshot_are_read_without_the_root() {
+    for offset in [0, 110, 250, 310] {
+        let (provider, owner) = filled();
+        let extend = async |log: &Log<'_>| {
+            expire(log, offset).await?;
+            log.put_chunk(1, [7; 16], b"chunk").await?;
+            log.append(1, END, b"tail").await
+        };
+        finish(provider.run(&owner, extend)).unwrap();
+        provider.store.contents().retain(|name, _| !name.ends_with("/root"));
+        let read_all = async |log: &Log<'_>| {
+            assert!(log.infer_root("test").await?);
+            let mut bytes = Vec::new();
+            while offset + (bytes.len() as u64) < log.head().await?.1 {
+                bytes.extend(log.read(offset + bytes.len() as u64, 250).await?.bytes);
+            }
+            Ok((bytes, log.manifest().await?.1, log.chunk([7; 16]).await?))
+        };
+        let (bytes, manifest, chunk) = finish(provider.run(&Mutex::default(), read_all)).unwrap();
+        assert_eq!(bytes, [&records().concat()[offset as usize..], b"tail"].concat());
+        assert_eq!((&manifest[..], &chunk[..]), (&b"manifest"[..], &b"chunk"[..]));
+    }
+}

@@ -108,7 +108,7 @@ fn list_any(url: &str, arguments: &Arguments) -> Result<()> {
 
 fn list_directory(url: &str, below: holder::Below, wanted: &Only, arguments: &Arguments) -> Result<()> {
     let nodes = arguments.nodes.as_ref();
-    let Selection { only, mut databases, files, at, lost, uploads, .. } =
+    let Selection { only, mut databases, files, at, lost, uploads, doubt, .. } =
         Selection::read(url, below, wanted, arguments.at, nodes)?;
     if at.is_none() {
         holder::of(url, nodes).describe(&mut databases);
@@ -137,7 +137,7 @@ fn list_directory(url: &str, below: holder::Below, wanted: &Only, arguments: &Ar
     }
     print(url, rows, arguments.json)?;
     if is_complete {
-        Ok(())
+        doubt.map_or(Ok(()), |doubt| Err(exit::with(Status::Partly, doubt)))
     } else {
         Err(exit::with(Status::Partly, "a part of the directory is missing or unreadable"))
     }

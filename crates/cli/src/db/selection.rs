@@ -2,6 +2,7 @@
 
 use super::failure::failure;
 use super::holder::{self, Below};
+use super::names::stream_url;
 use super::{files, renamed, whole};
 use crate::exit::{self, Status};
 use anyhow::Result;
@@ -18,6 +19,8 @@ use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+pub(super) const WITHOUT_ROOT: &str = "a root is lost, so the latest changes may be missing";
 
 /// The part of a directory that a command names.
 pub(super) struct Only {
@@ -89,6 +92,8 @@ pub(super) struct Selection {
     /// The time is that of the last state without a pending file.
     pub is_last_whole: bool,
     pub uploads: Uploads,
+    /// Why all that is selected may still not be one state of the directory.
+    pub doubt: Option<&'static str>,
 }
 
 /// The selected members whose first upload is not known to have ended. They existed before it, so any time may lack them.
@@ -120,7 +125,11 @@ impl Selection {
             lost: whole::check_record(url, &record, &listed, nodes)?,
             is_last_whole: false,
             uploads: Uploads::default(),
+            doubt: None,
         };
+        if at.is_none() && record::unfinished_rollback(url, &record).is_some() {
+            selection.doubt = Some("the directory is in the middle of a rollback");
+        }
         if below.has_files() {
             selection.read_files(url, nodes)?;
         }
@@ -136,6 +145,13 @@ impl Selection {
         selection.lost.retain(|member| member == FILES || selection.only.matches(member));
         for other in below.catalogs.iter().filter(|other| !other.is_empty()) {
             eprintln!("highwater: warning: {other} has files, which only a restore of its own URL brings back");
+        }
+        for (name, database) in &mut below.databases {
+            let is_wanted = database.error.is_some() && selection.only.matches(&*name);
+            if is_wanted && whole::read_without_root(&stream_url(url, name), nodes) {
+                database.error = None;
+                selection.doubt = Some(WITHOUT_ROOT);
+            }
         }
         selection.choose_databases(url, &mut below, nodes)?;
         selection.find_lost_histories(&record, &mut below);
@@ -183,12 +199,16 @@ impl Selection {
     }
 
     fn read_files(&mut self, url: &str, nodes: Option<&Nodes>) -> Result<()> {
-        let latest = Stored::salvage(url, &files::options(nodes));
+        let mut latest = Stored::salvage(url, &files::options(nodes));
+        if latest.as_ref().is_err_and(|error| error.kind() == Code::Rejected) && whole::read_without_root(url, nodes) {
+            self.doubt = Some(WITHOUT_ROOT);
+            latest = Stored::salvage(url, &files::options(nodes));
+        }
         if latest.as_ref().is_ok_and(|latest| latest.as_ref().is_some_and(files::is_unfinished)) {
             self.uploads.0.insert(FILES.to_owned());
         }
         let damage = match (latest, self.at) {
-            // The catalog's root is lost or corrupt, which costs no database.
+            // Nothing can stand in for the catalog's root, which costs no database.
             (Err(error), _) if error.kind() == Code::Rejected => error,
             (Ok(Some(latest)), Some(time)) => {
                 self.is_last_whole = latest.contents().whole_time_ms == Some(time.0);

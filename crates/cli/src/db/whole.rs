@@ -55,6 +55,18 @@ pub(super) fn warn_of_first_upload(member: &str) {
     );
 }
 
+/// Lets a restore read the stream at `url` if its root is lost, and returns whether that was the case.
+pub(super) fn read_without_root(url: &str, nodes: Option<&Nodes>) -> bool {
+    let is_rootless = holder::of(url, nodes).read_without_root();
+    if is_rootless {
+        eprintln!(
+            "highwater: warning: the object root of {url} is lost or corrupt, so its other objects are read without it. \
+             Nothing shows whether the latest of them are there. To go on from a restored copy, protect it at a new URL"
+        );
+    }
+    is_rootless
+}
+
 /// The listing follows the read of the record, so that a new member cannot pass for a lost one.
 pub(super) fn unlisted_members(url: &str, record: &WriterRecord, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
     if record.members.is_empty() {

@@ -115,6 +115,11 @@ impl Holder for InBucket<'_> {
         self.buckets.abandon_if_root_is_lost(self.url).unwrap_or(false)
     }
 
+    fn read_without_root(&self) -> bool {
+        // The read that follows reports a failure.
+        self.buckets.read_without_root(self.url, CONTENT_TYPE).unwrap_or(false)
+    }
+
     fn has_met_damage(&self) -> bool {
         self.buckets.has_met_damage(self.url)
     }

@@ -58,6 +58,11 @@ pub(crate) trait Holder: Sync {
         false
     }
 
+    /// Lets this process read a stream whose root is lost. Returns `false` if it has its root, or still cannot be read.
+    fn read_without_root(&self) -> bool {
+        false
+    }
+
     /// Whether this process has met damage, even if a restore got around it. A server finds and reports its own.
     fn has_met_damage(&self) -> bool {
         false

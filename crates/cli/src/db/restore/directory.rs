@@ -33,7 +33,7 @@ pub(super) fn restore(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let Selection { only, databases: mut selected, files: stored, at, lost, is_last_whole, uploads } = selection;
+    let Selection { only, databases: mut selected, files: stored, at, lost, is_last_whole, uploads, doubt } = selection;
     let holder = holder::of(url, nodes);
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
     let restore_one = |name: &str, file: &Path, mode: RestoreMode| -> Result<u64> {
@@ -153,7 +153,7 @@ pub(super) fn restore(
         (0, _) if newer > 0 => {
             Err(exit::with(Status::Partly, format!("the files are older than {}", counted(newer, "database"))))
         }
-        (0, _) => Ok(()),
+        (0, _) => doubt.map_or(Ok(()), |doubt| Err(exit::with(Status::Partly, doubt))),
         (failed, all) if failed == all && report.paths <= report.problems.len() => {
             Err(exit::with(Status::Failed, "no database was restored"))
         }

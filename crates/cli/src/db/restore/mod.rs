@@ -99,9 +99,14 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     if exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
         return Err(error);
     }
-    let Some(below) = list::below(url, nodes.cloned()).ok().filter(|below| !below.is_database) else {
-        return Err(error);
-    };
+    let Ok(below) = list::below(url, nodes.cloned()) else { return Err(error) };
+    if below.is_database {
+        if !whole::read_without_root(url, nodes) {
+            return Err(error);
+        }
+        database::restore(url, &absolute(file)?, mode, connect_options(nodes), json)?;
+        return Err(exit::with(Status::Partly, selection::WITHOUT_ROOT));
+    }
     // A script that expects one database under that name must not get a directory.
     let expects_database = commit.is_some() || file.is_file() || has_database_extension(&file.to_string_lossy());
     if below.is_directory() && expects_database {

@@ -148,13 +148,18 @@ fn damage_on_a_server_is_repaired_by_the_writer() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn advice_for_a_lost_or_corrupt_root_loses_nothing() {
-    for (stream, cost) in [("a.db", &["a.db"][..]), ("", &FILES)] {
+    for stream in ["a.db", ""] {
         for harm in HARMS {
             println!("{harm:?} {stream}");
             let (place, gated) = running(Kind::Folder);
             gated.capture.stop();
             harm.apply(&place.path("replica/app").join(stream).join("root"));
-            assert_eq!(lacking(&place, "URL"), cost);
+            place.run("db restore URL rootless/").fails(6, &["a root is lost"]);
+            assert_eq!(tree(&place.path("rootless")), tree(&place.path("data")));
+            assert_eq!(stock(&place.path("rootless/a.db"), ROWS), "1,2,3\n");
+            let alone = place.run("db restore URL/a.db alone.db");
+            assert_eq!(alone.status, if stream.is_empty() { 0 } else { 6 }, "{}", alone.stderr);
+            assert_eq!(stock(&place.path("alone.db"), ROWS), "1,2,3\n");
             let (advice, url) = if let Harm::Cut = harm { ("new URL", "URL-2") } else { ("once with --adopt", "URL") };
             place.run("protect URL new/ -- true").fails(1, &[advice]);
             let before = humantime::format_rfc3339_millis(std::time::SystemTime::now());

@@ -82,6 +82,7 @@ fn rollback_that_a_write_has_followed_is_reported_and_not_finished() {
     let (place, time) = place_with_history(Kind::Folder);
     kill_at_each_write(&place, &format!("db rollback URL --at {time} --yes"), |_| place.restored("URL/a.db") != "1");
     place.run("db move URL URL-2 --yes").fails(1, &["rollback_unfinished"]);
+    place.run("db restore URL mixed/").fails(6, &["in the middle of a rollback"]);
     place.sql("URL/b.db alone.db", "alone.db", &insert(3)).ok();
     let running = place.sidecar("URL data/");
     let status = place.run("db status --check data");
@@ -149,6 +150,7 @@ fn move_that_cannot_read_a_file_leaves_the_program_running() {
     place.run("db move URL URL-2 --yes").ok();
     place.run("db restore URL-2 copy/").ok();
     assert_eq!(read(&place, "copy/page").unwrap(), "confirmed");
+    place.run("protect URL data/ --timeout-s 3600 -- true").fails(1, &["has moved"]);
 }
 
 #[test]

@@ -1,0 +1,69 @@
+//! Lets a restore read a stream whose root is lost, from what the listings show.
+//!
+//! Without the root, nothing proves that the last slot is there, and nothing fences a writer. So the result stays in
+//! this process's memory, and that process writes nothing to the stream.
+
+use super::{Log, Memory};
+use crate::error::{Error, Result};
+use crate::format::{CHUNKS, PACKS, Published, Root, SLOTS, SNAPSHOTS, Snapshot};
+use crate::format::{parse_generation, parse_incarnation, parse_pack, parse_slot};
+use highwater_base::Digest;
+
+impl Memory {
+    pub fn has_inferred_root(&self) -> bool {
+        self.inferred_root.is_some()
+    }
+}
+
+impl Log<'_> {
+    /// Returns `false` if the root is intact, or nothing can stand in for it.
+    pub async fn infer_root(&self, content_type: &str) -> Result<bool> {
+        match self.find_root().await {
+            Err(Error::RootMissing | Error::RootCorrupt) => {}
+            found => return found.map(|_| false),
+        }
+        let mut candidates = Vec::new();
+        for incarnation in self.objects.folders(self.prefix).await?.iter().filter_map(|it| parse_incarnation(it)) {
+            // Any epoch but 0 says that the stream has had an owner.
+            candidates.extend(self.with_log(Root { epoch: 1, ..Root::new(incarnation, content_type, 0) }).await?);
+        }
+        // Nothing shows which of several incarnations is the latest.
+        let Ok([mut root]) = <[Root; 1]>::try_from(candidates) else { return Ok(false) };
+        let chunks = self.names(&root, CHUNKS).await?;
+        root.generation = chunks.iter().filter_map(|name| parse_generation(name)).max().unwrap_or(0);
+        root.snapshot = self.latest_snapshot(&root).await?;
+        self.remember_root(&root);
+        self.memory().inferred_root = Some(root);
+        Ok(true)
+    }
+
+    /// Adds where its packs and slots are. `None` if it has neither.
+    async fn with_log(&self, mut root: Root) -> Result<Option<Root>> {
+        let packs = Vec::from_iter(self.names(&root, PACKS).await?.iter().filter_map(|name| parse_pack(name)));
+        let mut listed = self.list(&root.folder(SLOTS), None, usize::MAX).await?;
+        // Invariant 2: a slot that a pack covers may be a paused writer's.
+        listed.retain(|it| parse_slot(&it.name).is_some_and(|start| !packs.iter().any(|pack| pack.contains(&start))));
+        let slots = self.slot_ranges(&listed, 0);
+        let Some(retained) = packs.iter().chain(&slots).map(|range| range.start).min() else { return Ok(None) };
+        let packed = packs.iter().map(|pack| pack.end).max().unwrap_or(retained);
+        for kept in slots.iter().filter(|slot| slot.end <= packed) {
+            root.keep(kept);
+        }
+        Ok(Some(Root { packed, retained, ..root }))
+    }
+
+    /// Invariant 6: its chunks were uploaded before it, so it is usable even if the root never named it.
+    async fn latest_snapshot(&self, root: &Root) -> Result<Option<Published>> {
+        for name in self.names(root, SNAPSHOTS).await?.into_iter().rev().filter(|it| parse_generation(it).is_some()) {
+            let bytes = match self.get(&root.object(SNAPSHOTS, &name)).await {
+                Err(error) if error.is_damage() => None,
+                read => read?,
+            };
+            if let Some(Snapshot { manifest, .. }) = bytes.and_then(|bytes| Snapshot::decode(&bytes)) {
+                // A reader takes the true offset from the manifest.
+                return Ok(Some(Published { name, offset: root.retained, digest: Digest::of(&manifest).to_string() }));
+            }
+        }
+        Ok(None)
+    }
+}

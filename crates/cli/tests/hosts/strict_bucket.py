@@ -79,6 +79,8 @@ state: dict[str, Any] = {
     # The host that is the bucket. It then also acts as a proxy for that name.
     "host": None,
     "denies_deletes": False,
+    # Uploads to the keys that contain this text get 403.
+    "denied_part": None,
     # How many of the next requests get 403.
     "refused": 0,
     # Raising it silences the open connections, as a router does that has lost its table.
@@ -236,6 +238,8 @@ class Connection(BaseHTTPRequestHandler):
             if DIALECT in ("r2", "google"):
                 require(time.monotonic() >= written_at.get(key, 0) + 1, 429, "TooManyRequests", is_violation=False)
                 written_at[key] = time.monotonic()
+            is_denied = state["denied_part"] and state["denied_part"] in key
+            require(not is_denied, 403, "AccessDenied", is_violation=False)
             if state["damaged"] and "/log/" in key:
                 state["damaged"] -= 1
                 self.body = self.body[::-1]

@@ -1,6 +1,7 @@
 //! A bucket's bad moments, and what must level off.
 
 use super::*;
+use std::process::Stdio;
 use std::sync::mpsc::{RecvTimeoutError, channel};
 use std::time::Duration;
 
@@ -164,4 +165,20 @@ fn machine_that_cannot_write_the_file_fences_no_other() {
         machine.sql(file, ROWS).fails(1, &["Is a directory"]);
         machine.confirm(&running, "app.db", row);
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn move_names_a_refusal_and_goes_on_after_it() {
+    let bucket = StrictBucket::start();
+    let mut machine = Machine::with_bucket(&bucket);
+    machine.sql("app.db", CREATE).ok();
+    bucket.control(json!({ "denied_part": "moved/_" }));
+    let mut moving =
+        Running::spawn(machine.command(&["db", "move", "URL", "s3://bucket/moved", "--yes"]).stdout(Stdio::null()));
+    moving.wait_for("AccessDenied");
+    bucket.control(json!({ "denied_part": null }));
+    moving.ends(0, "still waiting");
+    machine.url = "s3://bucket/moved".to_owned();
+    assert_eq!(machine.restored(&[]), rows(1));
 }

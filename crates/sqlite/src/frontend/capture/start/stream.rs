@@ -6,6 +6,7 @@ use crate::formats::meta::Meta;
 use crate::frontend::capture::context::{CaptureError, Context, Options, Result};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::state::State;
+use crate::frontend::capture::options::Event;
 use crate::local::bind::BoundStream;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{Recovery, open_meta};
@@ -16,7 +17,7 @@ use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::retry::Deadline;
 use crate::remote::replicator::threads::Pool;
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
-use highwater_client::code::{Class, Coded as _};
+use highwater_client::code::{Class, Code, Coded as _};
 use std::time::{Duration, Instant};
 
 /// How long a database with a mirror waits for the server before it starts anyway.
@@ -185,6 +186,8 @@ pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> b
     engine.leave_standby();
     mirror.replication.push();
     let deadline = Instant::now() + server_timeout(context);
+    // A directory's start names a refusal once for all its databases.
+    let mut has_explained = context.root().is_some();
     while is_reachable
         && Instant::now() < deadline
         // A stream that has moved never opens again.
@@ -194,6 +197,10 @@ pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> b
         // The replicator drops the request if it finds that the stream already has the pending commits.
         mirror.replication.push();
         Pool::shared().help_if_starved();
+        if !has_explained && mirror.replication.trouble_code() == Code::Forbidden {
+            has_explained = true;
+            (context.options.report)(Event::Paused(format!("still waiting: {}", mirror.replication.trouble())));
+        }
     }
     engine.stop_reason().is_none()
 }

@@ -16,6 +16,7 @@ use crate::verdict;
 use highwater_base::Lock as _;
 use highwater_client::code::{Class, Coded as _};
 use highwater_sqlite::capture::{Capture, Condition, DirectoryStream};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::Receiver;
 use std::sync::{Arc, Mutex};
@@ -103,6 +104,11 @@ impl Captures {
     /// The members that have left, and may still be sending.
     pub fn list_left(&self) -> Vec<Arc<Database>> {
         self.registry.list_left()
+    }
+
+    /// See [`Registry::unrestored`].
+    pub fn unrestored(&self) -> &[PathBuf] {
+        self.registry.unrestored.get().map_or(&[], Vec::as_slice)
     }
 
     pub fn is_empty(&self) -> bool {

@@ -154,6 +154,8 @@ pub(crate) struct Registry {
     pub rotations: Rotations,
     /// Why the directory as a whole is not protected.
     pub whole_condition: Mutex<Option<Condition>>,
+    /// The stored paths that the start has not restored because of a new pattern, relative to the directory.
+    pub unrestored: OnceLock<Vec<PathBuf>>,
 }
 
 impl Registry {

@@ -5,7 +5,7 @@ use crate::config::Config;
 use crate::files::Running;
 use crate::member::{Database, Directory};
 use crate::tree::coverage::matches_nothing;
-use crate::tree::exclude::spares_no_file;
+use crate::tree::exclude::{is_excluded, spares_no_file};
 use crate::tree::names;
 use crate::words::show_duration;
 use highwater_sqlite::capture::{Event, FileGuard as _, Retention, Started};
@@ -48,7 +48,10 @@ pub(crate) fn announce_capture(
         let readings = Vec::from_iter(readings.map(|(reading, _)| format!("/{reading}")));
         let mut remarks =
             Vec::from_iter((!readings.is_empty()).then(|| format!("--exclude covers {}", names(&readings))));
-        let is_unused = |pattern: &&String| !pattern.starts_with('!') && matches_nothing(pattern, &config.path);
+        let is_unused = |pattern: &&String| {
+            let matches_stored = captures.unrestored().iter().any(|path| is_excluded(&[(*pattern).clone()], path));
+            !pattern.starts_with('!') && !matches_stored && matches_nothing(pattern, &config.path)
+        };
         let unused = Vec::from_iter(excluded.plain.iter().filter(is_unused).cloned());
         if !unused.is_empty() {
             let remark = format!("nothing matches --exclude {} yet", names(&unused));

@@ -119,7 +119,7 @@ fn list_directory(url: &str, below: holder::Below, wanted: &Only, arguments: &Ar
     // A database takes the place of the file that it was before.
     rows.retain(|row| !databases.iter().any(|(name, _)| Path::new(&row.path).starts_with(name)));
     let mut scratch = None;
-    let mut is_complete = lost.is_empty() && unfinished.is_empty();
+    let mut is_complete = lost.is_empty();
     for (name, database) in &databases {
         let row = database_row(&stream_url(url, name), name, database, at, nodes, &mut scratch);
         is_complete &= row.is_ok();
@@ -132,15 +132,16 @@ fn list_directory(url: &str, below: holder::Below, wanted: &Only, arguments: &Ar
         eprintln!("highwater: warning: {damage}");
         is_complete = false;
     }
-    if rows.is_empty() && is_complete && !wanted.is_everything() {
+    if rows.is_empty() && is_complete && unfinished.is_empty() && !wanted.is_everything() {
         return Err(wanted.not_found(url, at));
     }
     print(url, rows, arguments.json)?;
-    if is_complete {
-        doubt.map_or(Ok(()), |doubt| Err(exit::with(Status::Partly, doubt)))
-    } else {
-        Err(exit::with(Status::Partly, "a part of the directory is missing or unreadable"))
-    }
+    let lack = match (is_complete, unfinished.is_empty()) {
+        (false, _) => Some("a part of the directory is missing or unreadable"),
+        (true, false) => Some("only a part of the directory is stored so far"),
+        (true, true) => doubt,
+    };
+    lack.map_or(Ok(()), |lack| Err(exit::with(Status::Partly, lack)))
 }
 
 fn file_rows(files: &Stored, only: &Selector) -> Vec<Row> {

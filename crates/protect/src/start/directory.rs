@@ -1,7 +1,7 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
 use super::outage::outlast;
-use super::pattern_warnings::{warn_of_dropped, warn_of_newly_excluded};
+use super::pattern_warnings::{warn_of_dropped, warn_of_newly_excluded, warn_of_unrestored};
 use super::{Planned, Ready, Start, clashes, empty, moved, unfinished, vacated};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
@@ -213,6 +213,9 @@ impl DirectoryStart<'_> {
             Remembered::forget(&directory.root, &start.config.options)?;
         }
         self.record_exclusions(left_out);
+        if directory.excluded.plain.iter().any(|pattern| !last_patterns.contains(pattern)) {
+            warn_of_unrestored(start.launcher.registry.unrestored.get_or_init(|| self.find_unrestored()));
+        }
         let recorded = &record.members & &self.stored;
         let roster = Roster::new(directory.ownership.clone(), start.launcher.registry.clone(), recorded);
         Ok(Ready {
@@ -243,6 +246,17 @@ impl DirectoryStart<'_> {
     fn stored_and_excluded(&self) -> BTreeSet<PathBuf> {
         let stored = self.stored.iter().filter(|name| *name != FILES).map(|name| self.directory.root.join(name));
         stored.filter(|file| self.tree.is_excluded(file)).collect()
+    }
+
+    /// The stored databases and files that are excluded and missing here, as relative paths.
+    fn find_unrestored(&self) -> Vec<PathBuf> {
+        let mut paths = self.stored_and_excluded();
+        if let Some(opening) = &self.files {
+            paths.retain(|file| !opening.is_deleted(file));
+            paths.extend(opening.excluded_files());
+        }
+        paths.retain(|path| path.symlink_metadata().is_err());
+        paths.iter().map(|path| self.tree.relative(path).to_owned()).collect()
     }
 
     /// `left_out` are the captured databases that the walk has found, and that are excluded.

@@ -66,6 +66,16 @@ pub(super) fn warn_of_newly_excluded(databases: &BTreeSet<PathBuf>, root: &Path)
     }
 }
 
+/// A program that misses a key makes another, which replaces the stored one once its pattern is dropped.
+pub(super) fn warn_of_unrestored(paths: &[PathBuf]) {
+    if !paths.is_empty() {
+        log!(
+            "warning: --exclude leaves out these stored paths, so they are not restored: {}",
+            names(&Vec::from_iter(paths.iter().map(|path| path.display().to_string())))
+        );
+    }
+}
+
 /// A plain pattern ignores a leading `./` and a final slash, and so leaves out more than the shell would match.
 fn warn_of_ignored_slash(pattern: &str, directory: &Path) {
     let relative = pattern.trim_start_matches("./");

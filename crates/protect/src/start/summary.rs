@@ -47,9 +47,9 @@ pub(super) fn of_directory(databases: &[Arc<Database>], files: Option<&Opening>,
     }
     let is_empty = amount(|it| it != Started::Empty).count == 0 && !files.is_some_and(Opening::has_stored_files);
     let text = match (is_empty, parts.is_empty()) {
-        (true, true) => format!("found no database here or at {url}, and starts empty. {IF_UNEXPECTED}"),
+        (true, true) => format!("found no database to protect here or at {url}, and starts empty. {IF_UNEXPECTED}"),
         (true, false) => format!(
-            "{}. That URL held nothing, and there is no database here, so any database starts empty. {IF_UNEXPECTED}",
+            "{}. That URL held nothing, and there is no database to protect here, so any database starts empty. {IF_UNEXPECTED}",
             parts.join(", ")
         ),
         (false, true) => format!("continued at {url}"),

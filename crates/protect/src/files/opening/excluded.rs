@@ -4,6 +4,7 @@ use super::Opening;
 use crate::error::Result;
 use crate::files::catalog::Catalog;
 use crate::files::entry::Kind;
+use crate::files::local::added_patterns::Returning;
 use crate::files::local::folder::Record;
 use crate::files::local::plan::Origin;
 use crate::files::name::Name;
@@ -47,14 +48,21 @@ impl Opening {
         self.reconciled.excluded_databases = self.names(&stored);
     }
 
+    /// The stored files and links that a pattern leaves out.
+    pub fn excluded_files(&self) -> impl Iterator<Item = PathBuf> {
+        let entries = self.replay.iter().flat_map(|replay| &replay.catalog.entries);
+        let files = entries.filter(|(_, entry)| entry.content.kind() != Kind::Directory).map(|(name, _)| name);
+        let disk = &self.barrier.disk;
+        files.filter(|name| disk.excluded.matches(&disk.root, name.path())).map(|name| disk.path(name))
+    }
+
     /// A pattern may have been meant for other files.
-    pub(super) fn warn_of_newly_excluded(&self, catalog: &Catalog) {
+    pub(super) fn warn_of_newly_excluded(&self) {
         let disk = &self.barrier.disk;
         let Some(last) = self.last_record().filter(|last| last.excluded != disk.excluded) else { return };
-        let before = last.disk(&disk.root);
-        let files = catalog.entries.iter().filter(|(_, entry)| entry.content.kind() != Kind::Directory);
-        let names = files.map(|(name, _)| name).filter(|name| disk.ignores(name) && !before.ignores(name));
-        if let Some(names) = list(names) {
+        let mut names = self.names(&self.excluded_files().filter(|file| file.symlink_metadata().is_ok()).collect());
+        names.retain(|name| !last.excluded.matches(&disk.root, name.path()));
+        if let Some(names) = list(&names) {
             log!(
                 "warning: --exclude leaves out these files, which were protected until now: {names}. Their stored \
                  copies stay, and their later changes are not stored"
@@ -62,19 +70,32 @@ impl Opening {
         }
     }
 
-    /// Names those of the `uploaded` files that have missed another machine's changes.
-    pub(super) fn warn_of_returning<'a>(&self, uploaded: impl Iterator<Item = &'a Name>, catalog: &Catalog) {
-        let has_missed =
-            |name: &&Name| self.returning.continued.contains(name) || self.returning.outdated.contains(name);
-        if let Some(names) = list(uploaded.filter(has_missed)) {
+    /// Names and returns those of the `uploaded` files that no start has compared with the stored ones: they were left
+    /// out until now, and replace a stored file or have missed another machine's changes.
+    pub(super) fn warn_of_returning<'a>(
+        &self,
+        uploaded: impl Iterator<Item = &'a Name>,
+        catalog: &Catalog,
+    ) -> BTreeSet<&'a Name> {
+        let disk = &self.barrier.disk;
+        let Some(last) = self.last_record().filter(|last| last.excluded != disk.excluded) else {
+            return BTreeSet::new();
+        };
+        let Returning { outdated, continued } = &self.returning;
+        let is_replacement = |name: &Name| catalog.has(name) && last.excluded.matches(&disk.root, name.path());
+        let returning = BTreeSet::from_iter(
+            uploaded.filter(|it| is_replacement(it) || continued.contains(it) || outdated.contains(it)),
+        );
+        if let Some(names) = list(returning.iter().copied()) {
             log!(
-                "warning: these files were left out while another machine or a rollback changed the directory. The \
-                 program has run on them since, so they are stored as they are here: {names}. `highwater db restore {} \
-                 newer/ --at {}{}` gives the stored ones",
+                "warning: these files were left out until now, and replace what is stored, which another machine may \
+                 have written: {names}. Within the retention window, `highwater db restore {} earlier/ --at {}{}` gives \
+                 the stored ones",
                 quoted(&self.url),
                 show_time(self.began_ms.max(catalog.time_ms)),
                 key_flag(&self.url)
             );
         }
+        returning
     }
 }

@@ -92,7 +92,7 @@ impl Opening {
                 self.reconciled.add_unstored(&name, &stat);
             }
         }
-        self.warn_of_newly_excluded(catalog);
+        self.warn_of_newly_excluded();
         self.warn_of_returning(self.reconciled.unstored.iter().map(|(name, _)| name), catalog);
         self.record_run(true)
     }

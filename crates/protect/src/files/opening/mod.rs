@@ -387,7 +387,7 @@ impl Opening {
         }
         plan.set_aside(disk, &folder, catalog, &databases)?;
         drop(folder);
-        self.warn_of_newly_excluded(catalog);
+        self.warn_of_newly_excluded();
         self.explain(&plan, catalog, &(&self.names(absent) & &databases), &self.names(replaced));
         let mut lost = plan.lost(disk, catalog, origin);
         // A pending file that the program has deleted or renamed is no loss.

@@ -20,7 +20,7 @@ impl Opening {
         };
         Err(Error::Other(format!(
             "not_empty: {} has files that differ from the stored ones, and nothing shows which are newer: {all}. To keep \
-             both versions and restore the rest, exclude each, as with --exclude {}. To get the stored ones, move these \
+             both versions and restore the rest, exclude each from now on, as with --exclude {}. To get the stored ones, move these \
              away. To make this directory the stored one, start once with --adopt, which DELETES there what is missing \
              here ({})",
             self.barrier.disk.root.display(),
@@ -95,8 +95,9 @@ impl Opening {
         }
         let kept = || plan.with(Action::Upload).filter(|name| !plan.survey.is_directory(name));
         if self.origin.wrote_last() {
-            self.warn_of_returning(kept(), catalog);
-            changed.retain(|name| !self.returning.continued.contains(name));
+            let differing = kept().filter(|name| plan.survey.findings[name] != Finding::OtherAttributes);
+            let named = self.warn_of_returning(differing, catalog);
+            changed.retain(|name| !named.contains(name));
         }
         // A backup that was copied back without its times shows only in its databases.
         if let Some((outdated, names)) = list(outdated).zip(list(kept())) {

@@ -49,11 +49,11 @@ fn an_excluded_folder_that_the_program_has_changed_is_kept_whole() {
     let place = overtaken("printf new > two/sub/kept; rm two/sub/gone");
     place.run("protect URL one/ --exclude sub -- sh -c 'sleep 0.1; printf gone > one/sub/index'").ok();
     let start = place.run("protect URL one/ -- true");
-    start.fails(0, &["were left out while", "sub/gone", "sub/kept"]);
+    start.fails(0, &["were left out until now", "sub/gone", "sub/kept"]);
     assert_eq!(read(&place, "one/sub/gone").unwrap(), "old");
     place.run("db verify one").ok();
     place.follow(&start.stderr, "restore").ok();
-    assert_eq!(read(&place, "newer/sub/kept").unwrap(), "new");
+    assert_eq!(read(&place, "earlier/sub/kept").unwrap(), "new");
 }
 
 #[test]
@@ -134,4 +134,19 @@ fn a_new_pattern_names_the_files_that_it_stops_protecting_once() {
     place.sql("--files URL data/", "data/app.db", CREATE).ok();
     place.run("protect URL data/ --exclude media -- true").fails(0, &["protected until now: media/photo"]);
     assert!(!place.run("protect URL data/ --exclude media -- true").stderr.contains("warning"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_stored_file_that_a_new_machine_skips_and_then_replaces_is_named_both_times() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "one/keys/master", "real");
+    stock_write(&place.path("one/cache.db"), CREATE);
+    place.sql("--files URL one/", "one/app.db", CREATE).ok();
+    let first = place.run("protect URL two/ --exclude keys --exclude cache.db -- true");
+    assert!(!first.fails(0, &["not restored: cache.db, keys/master"]).contains("nothing matches"));
+    write(&place, "two/keys/master", "made anew");
+    let second = place.run("protect URL two/ -- true");
+    place.follow(second.fails(0, &["replace what is stored", "keys/master"]), "restore").ok();
+    assert_eq!(read(&place, "earlier/keys/master").unwrap(), "real");
 }

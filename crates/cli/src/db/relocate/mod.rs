@@ -70,6 +70,9 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         may_be_in_use |= one.check_catalog()?;
     }
     let is_directory = moves.iter().all(|one| one.from != from);
+    if is_directory && !may_be_in_use {
+        require_no_other_application(to, moves.iter().chain(&catalogs), &options)?;
+    }
     let mut lost = BTreeSet::new();
     let old_record = record::read(from, &options).map_err(failure)?;
     // A closed URL could never finish it.
@@ -148,6 +151,22 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
          start, it can keep them and add --adopt once, which replaces the moved database with its file. Each old stream keeps its history until `highwater db delete`"
     );
     Ok(())
+}
+
+/// The two directories would become one, whose next start restores or deletes the other's data.
+fn require_no_other_application<'a>(
+    to: &str,
+    moves: impl Iterator<Item = &'a Move<'a>>,
+    options: &capture::Options,
+) -> Result<()> {
+    let own = BTreeSet::from_iter(moves.map(|one| one.to.as_str()));
+    let members = record::read(to, options).map_err(failure)?.members;
+    let is_other = |member: &String| !own.contains(stream_url(to, member).trim_end_matches('/'));
+    if !members.iter().any(is_other) || list::below(to, options.nodes.clone())?.members().is_disjoint(&members) {
+        return Ok(());
+    }
+    let text = format!("not_empty: {to} already holds another protected directory; nothing was moved");
+    Err(exit::with(Status::Failed, text))
 }
 
 fn plan<'a>(from: &str, to: &str, nodes: &'a Nodes) -> Result<Vec<Move<'a>>> {

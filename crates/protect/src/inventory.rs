@@ -123,7 +123,7 @@ impl Inventory {
     pub fn of(directory: &Path) -> Result<Self, Error> {
         let directory = directory.canonicalize()?;
         let mut found = Tree::new(OsFiles::default(), directory.clone(), &Exclusions::default()).scan(&|_| false)?;
-        found.captured.retain(|file| !is_left_by_move(file) && !has_departed(file));
+        found.captured.retain(|file| !is_left_by_move(file) && !has_departed(file) && !stays_deleted(file));
         let roots = protected_roots(found.captured.union(&found.databases));
         // `None` outside any protected directory.
         let is_left_out = |path: &Path| {
@@ -234,6 +234,12 @@ fn is_left_by_move(file: &Path) -> bool {
         Some(!bound_url(file)?.ends_with(&stream_url("", name)))
     };
     !file.exists() && has_other_name() == Some(true)
+}
+
+/// Whether a run with `--files` goes on without this database. Its folder stays if that has files in `lost/`.
+fn stays_deleted(file: &Path) -> bool {
+    let has_started = || file.ancestors().find_map(Status::of).is_some_and(|files| files.running && !files.starting);
+    !file.exists() && has_started() && !is_running(file)
 }
 
 fn is_running(file: &Path) -> bool {

@@ -2,7 +2,7 @@
 
 use super::outage::outlast;
 use super::pattern_warnings::{warn_of_dropped, warn_of_newly_excluded, warn_of_unrestored};
-use super::{Planned, Ready, Start, clashes, empty, moved, unfinished, vacated};
+use super::{Planned, Ready, Start, clashes, empty, moved, unfinished, unsent, vacated};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
@@ -161,7 +161,10 @@ impl DirectoryStart<'_> {
         }
         vacated::leave_out_renamed(&mut files, &record.renamed, directory, self.tree, start.launcher)?;
         let unsent = self.never_sent(&local, &record);
-        let chosen = self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local, &unsent));
+        let has_conflict =
+            |chosen: &BTreeSet<PathBuf>| unsent::has_conflict(start, directory, &(&(chosen & &local) - &unsent));
+        let chosen =
+            self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local, &unsent, has_conflict));
         let successors = chosen.transpose()?.unwrap_or_default();
         // A local database may show that this is another application's directory, which must get no file.
         if local.is_empty() {

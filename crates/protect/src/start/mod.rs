@@ -12,6 +12,7 @@ mod outage;
 mod pattern_warnings;
 mod summary;
 mod unfinished;
+mod unsent;
 mod vacated;
 
 pub(crate) use checks::{Checked, check};
@@ -178,6 +179,9 @@ impl Start<'_> {
         });
         let is_refused = is_refused.into_inner();
         let prepared = if is_refused { Ok(()) } else { before_claims() };
+        if !is_refused && prepared.is_ok() {
+            unsent::warn_of_split(decided.iter().flatten().flatten());
+        }
         let may_claim = || !is_refused && prepared.is_ok() && self.enter().is_ok();
         let results = Jobs::new(WORKING_MAX, decided.into_iter().flatten()).map(|decided| -> Result<_> {
             let (launch, pending) = decided?;

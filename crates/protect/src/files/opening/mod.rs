@@ -211,11 +211,13 @@ impl Opening {
 
     /// Removes the deleted databases from `all`, and refuses a directory that may be another application's. `local` are
     /// those that are here, and `unsent` those of them without a stream. Returns those that are new under a deleted name.
+    /// `has_conflict` says whether one of the given databases must set its own unsent changes aside.
     pub fn choose_databases(
         &mut self,
         all: &mut BTreeSet<PathBuf>,
         local: &BTreeSet<PathBuf>,
         unsent: &BTreeSet<PathBuf>,
+        has_conflict: impl FnOnce(&BTreeSet<PathBuf>) -> bool,
     ) -> Result<BTreeSet<PathBuf>> {
         let Some(replay @ Replay { catalog, .. }) = &self.replay else { return Ok(BTreeSet::new()) };
         let disk = &self.barrier.disk;
@@ -235,7 +237,9 @@ impl Opening {
         if !self.origin.keeps_unsent_commits() && self.has_run() && !self.options.adopt {
             // If another machine has changed no file and neither has this one, its rows and files still belong together.
             let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
-            self.sets_commits_aside = survey.has_other_contents(&self.config.logs) || catalog.claim.is_of_rollback();
+            self.sets_commits_aside = survey.has_other_contents(&self.config.logs)
+                || catalog.claim.is_of_rollback()
+                || (local.len() > 1 && has_conflict(all));
             // A rollback has read those files, and has left no machine to fence.
             if !catalog.claim.is_of_rollback() {
                 Plan::new(survey, self.origin, &BTreeSet::new()).require_readable(

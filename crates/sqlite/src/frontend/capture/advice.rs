@@ -92,10 +92,18 @@ pub(super) fn for_empty_stream(context: &Context, url: &str) -> String {
     } else {
         "upload the file"
     };
+    let adopt = adopt(context, url);
+    if context.setup.as_ref().is_some_and(|setup| setup.is_outdated) {
+        return format!(
+            "There is no database at {url}, and this directory is older than the stored one. Start once with --adopt on \
+             the machine that wrote last. Only if that is gone, run {adopt} to {what}, which LACKS the later commits"
+        );
+    }
+    let elsewhere =
+        if context.root().is_some() { ". If another machine has run since, do that there instead" } else { "" };
     format!(
-        "There is no database at {url}, so check that URL and any mount. If they are right, run {} to {what}, which \
-         replaces nothing",
-        adopt(context, url)
+        "There is no database at {url}, so check that URL and any mount. If they are right, run {adopt} to {what}, which \
+         replaces nothing{elsewhere}"
     )
 }
 

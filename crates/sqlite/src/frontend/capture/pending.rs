@@ -48,6 +48,18 @@ impl PendingStart {
         !matches!(self.prepared, Prepared::Absent)
     }
 
+    /// Whether the file has changes that are set aside, because another machine has written to its stream.
+    #[must_use]
+    pub fn sets_changes_aside(&self) -> bool {
+        matches!(&self.prepared, Prepared::Declined(decided) if decided.plan.gives_way())
+    }
+
+    /// Whether the file has changes that its stream lacks, and that become its next commit.
+    #[must_use]
+    pub fn keeps_changes(&self) -> bool {
+        matches!(&self.prepared, Prepared::Declined(decided) if decided.plan.has_changes())
+    }
+
     /// The rest of [`Capture::start_if`].
     /// # Errors
     /// The file or the stream cannot be used.

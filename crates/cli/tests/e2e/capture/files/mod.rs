@@ -10,6 +10,7 @@ mod interruptions;
 mod logs;
 mod messages;
 mod mistakes;
+mod older_disks;
 mod patterns;
 mod pending;
 mod running;

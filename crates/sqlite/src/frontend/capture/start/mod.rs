@@ -67,7 +67,7 @@ pub(crate) enum Prepared {
 pub(crate) struct Decided {
     meta: Meta,
     stream: Stream,
-    plan: reconcile::Plan,
+    pub(super) plan: reconcile::Plan,
     retired: Option<Retired>,
     is_mirror_new: bool,
 }

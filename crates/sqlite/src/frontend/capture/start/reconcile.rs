@@ -22,6 +22,16 @@ pub(in crate::frontend::capture) enum Plan {
     Replace(Replacement),
 }
 
+impl Plan {
+    pub fn gives_way(&self) -> bool {
+        matches!(self, Self::Replace(Replacement { keep: Some(Reason::Fenced), .. }))
+    }
+
+    pub fn has_changes(&self) -> bool {
+        matches!(self, Self::Continue(_, difference) if !difference.pages.is_empty())
+    }
+}
+
 /// Plans for a command that has not looked at the stream.
 pub(in crate::frontend::capture) fn plan_offline(context: &Context, meta: &Meta) -> Result<Plan> {
     plan(context, meta, Stream::Database, Reads::Everything)

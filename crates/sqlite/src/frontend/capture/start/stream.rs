@@ -123,6 +123,12 @@ pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> R
             }
             (Ok(Prepared::Replaced), _) | (Err(StreamError::Replaced { .. }), Some(_)) => return Ok(CatchUp::Replaced),
             (Err(error), _) => return Err(error.into()),
+            // The program would run on its old rows beside the newer files.
+            (Ok(Prepared::Unchecked(why)), _) if context.setup.as_ref().is_some_and(|setup| setup.is_outdated) => {
+                let text =
+                    format!("is in an older copy of the stored directory, and cannot be brought up to date: {why}");
+                return Err(context.error(Code::of_message(&why), text));
+            }
             (Ok(Prepared::Unchecked(why)), _) => {
                 context.notice(format!("starting, although it may be behind its stream: {why}"));
                 return Ok(CatchUp::Unreachable);

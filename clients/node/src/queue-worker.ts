@@ -380,7 +380,10 @@ export class QueueWorker {
     const request = { max, waitSeconds, leaseSeconds, groups };
     const isShared = this.others().length > 0;
     const idPrefix = this.#receiveIdPrefix + (isShared ? "shared/" : "");
-    const { messages, withheld, runAlone, aloneSeconds } = await receive(this.transport, request, retries, idPrefix);
+    // A node may hang after the leases have begun. Another must return them, and extend them, before they end.
+    const requestedAt = performance.now();
+    const failoverMs = 1000 * (waitSeconds + leaseSeconds / 3);
+    const { messages, withheld, runAlone, aloneSeconds } = await receive(this.transport, request, { ...retries, failoverMs }, idPrefix);
     const mayStart = !this.isPaused();
     // A server that sends no limit may reject a marked token.
     const mayShare = Boolean(aloneSeconds);
@@ -393,7 +396,7 @@ export class QueueWorker {
         leaseSeconds,
         renewedAt: now,
         leasedUntil: now + leaseSeconds * 1000,
-        extendAt: now + this.extensionIntervalMs(leaseSeconds),
+        extendAt: requestedAt + this.extensionIntervalMs(leaseSeconds),
         timeoutAt: now + (timeoutSeconds ?? Infinity) * 1000,
         mayShare,
         markedShared: mayShare && isShared,

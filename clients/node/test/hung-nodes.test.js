@@ -11,7 +11,7 @@ import { Queue } from "highwater-db";
 const { TEST_TOKEN: token, HIGHWATER_URL } = process.env;
 const LEASE_SECONDS = 3;
 
-/** A node that rejects its first `rejections` requests, and counts those that arrive while it `hangs`. */
+/** A node that rejects its first `rejections` requests, and counts those that arrive while it `hangs`. It forwards the path `hangsAfter`, but never responds. */
 async function startNode(context, rejections = 0) {
   const node = { hangs: false, unanswered: 0, rejections };
   const server = createServer((incoming, response) => {
@@ -22,7 +22,8 @@ async function startNode(context, rejections = 0) {
       response.writeHead(503).end(JSON.stringify({ code: "no_primary", requestId: "1", detail: "an election" }));
     } else {
       const { method, headers } = incoming;
-      incoming.pipe(request(HIGHWATER_URL + incoming.url, { method, headers }, (reply) => reply.pipe(response.writeHead(reply.statusCode, reply.headers))));
+      const respond = (reply) => (incoming.url === node.hangsAfter ? reply.resume() : reply.pipe(response.writeHead(reply.statusCode, reply.headers)));
+      incoming.pipe(request(HIGHWATER_URL + incoming.url, { method, headers }, respond));
     }
   });
   await once(server.listen(0, "127.0.0.1"), "listening");
@@ -61,6 +62,24 @@ test("a lease survives a follower that waits for a hung primary", async (context
   const primary = await startNode(context);
   primary.hangs = true;
   await workOnce(await startNode(context), await startNode(context), 5500, { leaseSeconds: 5, between: [primary.url] });
+});
+
+test("a job that was leased through a hung node keeps its lease", async (context) => {
+  const name = randomUUID();
+  const direct = new Queue(name, { token });
+  await direct.create({ leaseSeconds: 6 });
+  await direct.send("job");
+  const node = await startNode(context);
+  node.hangsAfter = `/v1/queues/${name}/receive`;
+  const stop = new AbortController();
+  const seen = [];
+  const handle = async ({ attempts }) => {
+    // The lease of the first receive would end meanwhile.
+    seen.push([attempts, (await direct.receive({ waitSeconds: 3 })).length]);
+    stop.abort();
+  };
+  await new Queue(name, { token, url: node.url, nodes: [HIGHWATER_URL] }).work(handle, { signal: stop.signal, onError() {} });
+  assert.deepEqual(seen, [[1, 0]]);
 });
 
 test("a job outlives its lease while a new primary holds its retake", async (context) => {

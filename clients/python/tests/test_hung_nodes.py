@@ -57,6 +57,28 @@ class HungNodes(Case):
         primary.hold()
         self.work_once(follower.url, [primary.url, SERVER], follower, 5.5, lease_seconds=5)
 
+    def test_job_that_was_leased_through_a_hung_node_keeps_its_lease(self) -> None:
+        node, resumed, stop = self.proxy(), threading.Event(), threading.Event()
+        self.addCleanup(resumed.set)
+        direct = self.enterContext(Queue(self.name, token=TOKEN))
+        direct.create(lease_seconds=6)
+        direct.send("job")
+        seen: list[tuple[int, int]] = []
+
+        def hold_job(response: bytes) -> bytes:
+            if b'"job"' in response:
+                resumed.wait()
+            return response
+
+        def handle(message: Message) -> None:
+            # The lease of the first receive would end meanwhile.
+            seen.append((message.attempts, len(direct.receive(wait_seconds=3))))
+            stop.set()
+
+        node.rewrite = hold_job
+        self.enterContext(Queue(self.name, node.url, token=TOKEN, nodes=[SERVER])).work(handle, stop=stop)
+        self.assertEqual(seen, [(1, 0)])
+
     def test_job_outlives_its_lease_while_a_new_primary_holds_its_retake(self) -> None:
         node, retaken, stop = self.proxy(), threading.Event(), threading.Event()
         queue = self.enterContext(Queue(self.name, node.url, token=TOKEN))

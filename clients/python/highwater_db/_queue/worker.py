@@ -306,12 +306,14 @@ class Worker:
         is_shared = bool(turns.others(self))
         id_prefix = self._receive_id_prefix + ("shared/" if is_shared else "")
         body = receive_request(count, wait, lease, self.options.groups, id_prefix)
-        response = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping))
+        # A node may hang after the leases have begun. Another must return them, and extend them, before they end.
+        requested_at, timeout = time.monotonic(), wait + lease / 3
+        response = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping, failover=timeout))
         received = response["messages"]
         alone_id = next(iter(response.get("runAlone", [])), None)
         alone = None
         now = time.monotonic()
-        extend_at = now + self._extension_interval(lease)
+        extend_at = requested_at + self._extension_interval(lease)
         timeout_at = now + (self.options.timeout_seconds or math.inf)
         with self._lock:
             may_start = not turns.is_taken() if alone_id is None else turns.take(self)

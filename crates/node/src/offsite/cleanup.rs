@@ -62,8 +62,8 @@ impl Cleanup {
         let listing = self.bucket.listing()?;
         let markers = listing.unused_markers(run.writer());
         let markers = markers.iter().map(|name| Task::Delete(format!("{POINTS}/{name}")));
+        let expired = retention::expired_for(run, &listing, source.wall(), keep_ms);
         let points = listing.points;
-        let expired = retention::expired_for(run, &points, source.wall(), keep_ms);
         let expired_names = BTreeSet::from_iter(expired.iter().map(Point::name));
         let stays = |point: &Point| point.run.history == self.history && !expired_names.contains(&point.name());
         // Newest first, because those list the most copies of a page.

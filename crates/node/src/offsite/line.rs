@@ -49,6 +49,20 @@ pub(super) fn directory_marker(writer: Writer, directory: u64) -> String {
     format!("{}{directory:016x}", directory_prefix(writer))
 }
 
+fn keep_prefix(writer: Writer) -> String {
+    format!("{}-keep-", writer.line.marker(writer.history))
+}
+
+/// The name of the marker which says that a line was written with this retention.
+pub(super) fn keep_marker(writer: Writer, keep_ms: u64) -> String {
+    format!("{}{keep_ms}", keep_prefix(writer))
+}
+
+/// The longest retention with which a line was written. Releases without ownership records note none.
+pub(super) fn keep_ms(writer: Writer, markers: &BTreeSet<String>) -> Option<u64> {
+    suffixes(markers, keep_prefix(writer)).filter_map(|keep_ms| keep_ms.parse().ok()).max()
+}
+
 pub(super) fn stop_prefix(writer: Writer) -> String {
     format!("{}-stopped-", writer.line.marker(writer.history))
 }

@@ -68,6 +68,12 @@ impl Listing {
         lines.take(self.markers.len()).any(|line| line == ancestor)
     }
 
+    /// The retention that a line's server asked for. A line without one gets the longest of any server.
+    pub fn keep_ms_of(&self, writer: Writer) -> u64 {
+        let noted = |writer: &Writer| line::keep_ms(*writer, &self.markers);
+        noted(&writer).or_else(|| self.records.keys().filter_map(noted).max()).unwrap_or(0)
+    }
+
     pub fn has_points_of(&self, writer: Writer) -> bool {
         self.points.iter().any(|point| point.writer() == writer)
     }

@@ -2,6 +2,7 @@
 
 use super::branch;
 use super::line;
+use super::listing::Listing;
 use super::point::{Kind, Point, Run, last_of_each_run, tips};
 use crate::api::offsite::History;
 use highwater_base::Millis;
@@ -11,16 +12,18 @@ pub(super) const HOUR_MS: u64 = 3_600_000;
 pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// The points that a run deletes: those of its own line, and of lines that have ended. Another live line has its own uploader.
-pub(super) fn expired_for(run: &Run, all: &[Point], now: Millis, keep_ms: u64) -> Vec<Point> {
+pub(super) fn expired_for(run: &Run, listing: &Listing, now: Millis, keep_ms: u64) -> Vec<Point> {
     let (others, own): (Vec<Point>, Vec<Point>) =
-        all.iter().partition(|point| point.run.history == run.history && point.run.line != run.line);
+        listing.points.iter().partition(|point| point.run.history == run.history && point.run.line != run.line);
     let mut found = expired(&own, run.history, now, keep_ms);
     // Each line ages by itself. The points of two that ran side by side are in no order of time.
     for head in line::heads(&others).into_iter().filter(|head| head.line_ended_at.is_some()) {
         let is_ended = |point: &Point| point.is_in_line_of(&head.run);
         let ended = Vec::from_iter(others.iter().copied().filter(is_ended));
         let points = [&ended[..], &successors(&head, &others, &own)].concat();
-        let mut of_line = expired(&points, run.history, now, keep_ms);
+        // This server may be a staging copy, whose shorter retention must not delete the original's points.
+        let line_keep_ms = keep_ms.max(listing.keep_ms_of(head.writer()));
+        let mut of_line = expired(&points, run.history, now, line_keep_ms);
         of_line.retain(is_ended);
         // The end marker names the head. Without it, an earlier point that stays would make the line look live.
         let last_staying = ended.iter().filter(|point| !of_line.contains(point)).map(|point| point.number).max();

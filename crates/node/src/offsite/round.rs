@@ -45,6 +45,7 @@ pub(super) struct Rounds {
     rivals_checked_at: u64,
     packer: Packer,
     sizes: Sizes,
+    keep_ms: u64,
     audited_at: Option<u64>,
     is_manifest_lost: bool,
     /// Those that a restore would prefer to the newest point, as of the last listing. Empty unless this server is the owner.
@@ -96,6 +97,7 @@ impl Rounds {
         bucket: &Bucket,
         cluster: &ClusterFile,
         sizes: Sizes,
+        keep_ms: u64,
         term: u64,
         occasion: Occasion,
         source: &mut dyn Source,
@@ -127,6 +129,7 @@ impl Rounds {
             rivals_checked_at: 0,
             packer: Packer::new(bucket.clone(), history, sizes, salt(source)),
             sizes,
+            keep_ms,
             audited_at: None,
             is_manifest_lost: false,
             newer_manual_points: Vec::new(),

@@ -456,7 +456,7 @@ fn daily_moves_leave_only_the_points_and_markers_of_the_retention() {
         }
         let listing = listing_of(&names);
         let mut deleted = listing.unused_markers(run.writer());
-        deleted.extend(expired_for(&run, &listing.points, last.time, 7 * DAY_MS).iter().map(Point::name));
+        deleted.extend(expired_for(&run, &listing, last.time, 7 * DAY_MS).iter().map(Point::name));
         names.retain(|name| !deleted.contains(name));
         let points = listing_of(&names).points;
         assert_eq!(choose(&points, None).unwrap().id(), last.id());
@@ -464,6 +464,21 @@ fn daily_moves_leave_only_the_points_and_markers_of_the_retention() {
         assert!(week_ago - choose(&points, Some(Millis(week_ago))).unwrap().time.0 < DAY_MS, "day {day}");
     }
     assert!(names.len() <= 5 * 11, "{names:#?}");
+}
+
+/// Production keeps its points for a week. It was upgraded and deployed again, and then staging starts with an hour.
+#[test]
+fn ended_line_expires_by_its_own_retention() {
+    let names = Vec::from_iter(include_str!("../../golden/offsite-owners-9.txt").lines());
+    let listing = listing_of(&names);
+    let staging = *listing.points.last().unwrap();
+    assert_eq!(line::keep_marker(staging.writer(), HOUR_MS), names[names.len() - 2]);
+    let now = Millis(DAY_MS);
+    assert_eq!(expired_for(&staging.run, &listing, now, HOUR_MS), []);
+
+    let shorter = Vec::from_iter(names.iter().map(|name| name.replace("-keep-604800000", "-keep-3600000")));
+    let expired = expired_for(&staging.run, &listing_of(&shorter), now, HOUR_MS);
+    assert_eq!(Vec::from_iter(expired.iter().map(Point::id)), ["11111111-1", "aaaaa001-2"]);
 }
 
 /// A copy has run twice in the owner's line, with a release without records.

@@ -238,7 +238,7 @@ impl Uploader {
         let session = match &mut self.session {
             Some(session) => session,
             empty => {
-                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, term, occasion, source)?;
+                let rounds = Rounds::begin(&self.bucket, &self.cluster, sizes, keep_ms, term, occasion, source)?;
                 let cleanup = Cleanup::new(self.bucket.clone(), rounds.run.history, now);
                 let scrub = Scrub::new(rounds.run.id, now);
                 empty.insert(Session { rounds, scrub, cleanup, cleanup_due: now + CLEANUP_DELAY_MS.min(keep_ms) })

@@ -32,7 +32,8 @@ impl Rounds {
         let is_cluster = !source.peer_addresses().is_empty();
         let mut markers = ownership::corrections(&listing, &self.run, self.point, is_cluster);
         let directory = source.directory().map(|directory| line::directory_marker(self.run.writer(), directory));
-        markers.extend(directory.filter(|marker| !listing.has_marker(marker)));
+        let keep = line::keep_marker(self.run.writer(), self.keep_ms);
+        markers.extend(directory.into_iter().chain([keep]).filter(|marker| !listing.has_marker(marker)));
         let branched = branch::marker(&self.run);
         if !listing.has_marker(&branched) && !markers.contains(&branched) && self.has_clone(&listing.points, source) {
             markers.push(branched);

@@ -1,7 +1,7 @@
 //! Copies, moves and rollbacks of a single server.
 
 use super::{assert_restores_beside, deploy, restore, wait_until_shared, with_complete_copy, with_older_copy};
-use crate::fixture::{Server, copy_folder, folder, highwater, text};
+use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::offsite::{Bucket, append_and_wait, status};
 use crate::pds::base;
 use std::fs;
@@ -252,6 +252,26 @@ fn older_copy_of_a_single_server_backs_up_beside_the_owner() {
     highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
     assert_eq!(restore(&bucket).1, "old test");
     wait_until_shared(&staging, false);
+}
+
+/// Regression: the copy applied its own retention to the original's line, and deleted all of it.
+#[test]
+fn copy_with_a_shorter_retention_expires_only_its_own_points() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [_production, mut staging] = with_complete_copy(&bucket);
+    let points = || bucket.run(&["backup", "list"], &[]).json()["points"].as_array().expect("a list").clone();
+    let listed = points();
+    let (own, originals): (Vec<_>, Vec<_>) = listed.iter().partition(|point| point["line"] != listed[0]["line"]);
+    staging.terminate();
+    staging.options.push("--offsite-keep=1s".to_owned());
+    staging.restart();
+    wait_for("a cleanup", || {
+        append_and_wait(&base(&staging), "!");
+        (!points().contains(own[own.len() - 1])).then_some(())
+    });
+    let remaining = points();
+    assert!(originals.iter().all(|point| remaining.contains(point)), "{remaining:?}");
 }
 
 #[test]

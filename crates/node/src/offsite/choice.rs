@@ -183,10 +183,7 @@ fn is_disputed(owner: &Record, tips: &[Point], points: &[Point]) -> bool {
         return true;
     }
     let first_run = first_run(owner, points);
-    // A point that the owner did not see at its start is a last upload only if the owner has gone on since.
-    let is_outlived = |tip: &Point| tips.iter().any(|own| own.writer() == owner.writer && own.time > tip.time);
-    let leads_to = |tip: &Point, run: Run| tip.precedes(&run) && (tip.number == run.after || is_outlived(tip));
-    let was_handed_over = |tip: &Point| tip.writer() != owner.writer && first_run.is_some_and(|run| leads_to(tip, run));
+    let was_handed_over = |tip: &Point| tip.writer() != owner.writer && first_run.is_some_and(|run| tip.precedes(&run));
     let writing = Vec::from_iter(tips.iter().filter(|tip| tip.record.is_some() && !was_handed_over(tip)));
     let Some(newest) = writing.iter().max_by_key(|tip| tip.time) else { return false };
     writing.iter().any(|other| other.overlaps(&newest.run) || other.is_restored_after(newest))

@@ -347,7 +347,7 @@ fn restore_follows_the_record_unless_it_is_disputed() {
     for (count, expected, other_count, what) in [
         (6, Some("aaaaa001-2"), 0, "a move"),
         (7, Some("aaaaa001-2"), 1, "the original runs, and has no new write"),
-        (8, None, 0, "it backs up a write right after the move"),
+        (8, Some("aaaaa001-2"), 1, "its last upload crosses the move"),
         (9, None, 0, "both write"),
         (10, Some("aaaaa002-3"), 1, "the owner restarts"),
         (11, None, 0, "both are clusters"),
@@ -358,8 +358,6 @@ fn restore_follows_the_record_unless_it_is_disputed() {
         let others = chosen.map_or(0, |chosen| other_writers(&listing.points, &chosen).len());
         assert_eq!(others, other_count, "{what}");
     }
-    let outlived = listing_of(&[&names[..8], &["0-0000000000000000-1-20000-aaaaa001-3-25000-complete"]].concat());
-    assert_eq!(choose(&outlived.points, None).unwrap().id(), "aaaaa001-3", "its last upload crossed the move");
     let moved = listing_of(&names[..6]);
     let original = Point { line_ended_at: None, ..moved.points[0] };
     assert_eq!(ownership::corrections(&moved, &original.run, Some(original), true), [names[10], names[6]]);

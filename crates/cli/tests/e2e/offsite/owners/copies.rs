@@ -310,8 +310,9 @@ fn restore_after_a_complete_copy_asks_only_while_both_write() {
     assert_restores_beside(&bucket, "old real", "old test");
     wait_until_shared(&production, true);
 
+    // One point within 2 s of the owner's start may be a last upload, which a restore only names.
     append_and_wait(&base(&staging), " ");
-    restore(&bucket).0.fails(2, &["--point"]);
+    assert!(restore(&bucket).0.stderr.contains("--point"));
     append_and_wait(&base(&staging), "again");
     restore(&bucket).0.fails(2, &["--point"]);
     append_and_wait(&base(&production), " too");

@@ -50,20 +50,6 @@ pub(super) fn compare(bucket: &Bucket, point: &Point, source: &mut dyn Source) -
     unavailable.map_or(Ok(writes), Err)
 }
 
-/// Whether some log of `point` is longer than that of `other`. A damaged point shows nothing, and neither does a
-/// log that `other` lacks, as after the deletion of a spool.
-pub(super) fn is_ahead(bucket: &Bucket, point: &Point, other: &Point) -> Result<bool, Error> {
-    let (parts, other_parts) = match bucket.manifest(point).and_then(|own| Ok((own, bucket.manifest(other)?))) {
-        Ok((own, other)) => (own.parts, other.parts),
-        Err(error) if error.is_damage() => return Ok(false),
-        Err(error) => return Err(error),
-    };
-    let applied = |part: &Part| part.position.map(|position| position.applied);
-    let is_longer =
-        |(name, part)| other_parts.get(name).and_then(applied).is_some_and(|other| applied(part) > Some(other));
-    Ok(parts.iter().any(is_longer))
-}
-
 /// Whether the server cannot have reached its positions from those of this manifest.
 pub(super) fn is_rolled_back(manifest: &Manifest, source: &mut dyn Source) -> bool {
     PartitionId::permanent(manifest.groups).any(|id| {
@@ -72,15 +58,29 @@ pub(super) fn is_rolled_back(manifest: &Manifest, source: &mut dyn Source) -> bo
     })
 }
 
-/// Whether the server comes from `tip`, and the writer of `other` does not. Both are of one history.
+/// Whether the server comes from `tip`, and the writer of `other` does not. Both are of one history. A damaged point
+/// shows nothing.
 /// # Errors
-/// As [`compare`], and the damage of either point.
+/// As [`compare`].
 pub(super) fn is_only_heir(
     bucket: &Bucket,
     tip: &Point,
     other: &Point,
     source: &mut dyn Source,
 ) -> Result<bool, Error> {
+    let has_own_writes = match has_writes_beyond(bucket, tip, other) {
+        Err(error) if error.is_damage() => false,
+        found => found?,
+    };
+    if !has_own_writes || compare(bucket, tip, source)? != Writes::All {
+        return Ok(false);
+    }
+    // The entries of a start are the same on any copy, but only an heir is in a later term than those.
+    Ok(!is_rolled_back(&bucket.manifest(tip)?, source))
+}
+
+/// Whether some log of `tip` has an entry that `other` lacks.
+fn has_writes_beyond(bucket: &Bucket, tip: &Point, other: &Point) -> Result<bool, Error> {
     let manifest = bucket.manifest(tip)?;
     let mut other_parts = bucket.manifest(other)?.parts;
     // An outdated part does not show what its writer has.
@@ -92,8 +92,7 @@ pub(super) fn is_only_heir(
             && let Some(other_log) = saved_meta(bucket, tip.run.history, id, other_part)?
             && !contains_log(id, log, other_log)
         {
-            // The entries of a start are the same on any copy, but only an heir is in a later term than those.
-            return Ok(compare(bucket, tip, source)? == Writes::All && !is_rolled_back(&manifest, source));
+            return Ok(true);
         }
     }
     Ok(false)

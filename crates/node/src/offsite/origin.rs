@@ -3,18 +3,19 @@
 
 use super::bucket::Bucket;
 use super::choice::is_shared;
-use super::comparison::{Writes, compare, is_ahead, is_only_heir};
+use super::comparison::{Writes, compare, is_only_heir};
 use super::error::Error;
 use super::hosts;
 use super::line;
 use super::listing::Listing;
 use super::point::{Kind, Point, owner_record};
-use super::record::Reason;
+use super::record::{Reason, Record};
 use super::source::Source;
 
-/// The head of a line that a restore leaves out, if the server has continued that beyond the owner's.
+/// The head of a line that a restore leaves out, if the server comes from that.
 ///
-/// Such a copy also has every write of an owner that has been idle since, and its deploy must not pass for a move.
+/// A second writer or a replaced server must not become the owner by passing for a move or a rollback. Its directory
+/// shows that, or else its logs do, as for a disk clone or a further copy.
 pub(super) fn find_left_out_line(
     bucket: &Bucket,
     listing: &Listing,
@@ -22,9 +23,16 @@ pub(super) fn find_left_out_line(
     source: &mut dyn Source,
 ) -> Result<Option<Point>, Error> {
     let Some(owner) = owner_record(&listing.points) else { return Ok(None) };
+    if let Some(head) = find_left_out_directory(listing, heads, &owner, source) {
+        return Ok(Some(head));
+    }
     let Some(owners_head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(None) };
-    for head in heads.iter().rev().filter(|head| head.is_left_out_by(&owner)) {
-        if is_ahead(bucket, head, owners_head)? && compare(bucket, head, source)? == Writes::All {
+    // The owner has all writes of the lines that it continued without a rollback, so their indexes need no download.
+    let is_continued = |head: &Point| {
+        head.line_ended_at.is_some() && head.kind != Kind::Kept && listing.descends_from(owner.writer, head.writer())
+    };
+    for head in heads.iter().rev().filter(|head| head.is_left_out_by(&owner) && !is_continued(head)) {
+        if is_only_heir(bucket, head, owners_head, source)? {
             return Ok(Some(*head));
         }
     }
@@ -32,12 +40,11 @@ pub(super) fn find_left_out_line(
 }
 
 /// The head of the last line of the server's data directory, if a restore leaves out all of that directory's lines.
-pub(super) fn find_left_out_directory(listing: &Listing, heads: &[Point], source: &dyn Source) -> Option<Point> {
-    let owner = owner_record(&listing.points)?;
+fn find_left_out_directory(listing: &Listing, heads: &[Point], owner: &Record, source: &dyn Source) -> Option<Point> {
     let directory = source.directory()?;
     let mut own = heads.iter().filter(|head| listing.is_written_from(head.writer(), directory));
     let last = own.clone().max_by_key(|head| head.record)?;
-    own.all(|head| head.is_left_out_by(&owner)).then_some(*last)
+    own.all(|head| head.is_left_out_by(owner)).then_some(*last)
 }
 
 /// The head of the last owner's line that was written from the server's data directory, if the server has all of that.
@@ -87,23 +94,11 @@ pub(super) fn find_stopped_line(
     let Some(owner) = owner_record(&listing.points) else { return Ok(None) };
     let Some(owners_head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(None) };
     let has_stopped = |head: &Point| listing.has_marker(&line::stop_marker(head, path));
-    if !heads.iter().any(has_stopped) || find_left_out_directory(listing, heads, source).is_some() {
-        return Ok(None);
-    }
-    let mut comes_from = |head: &Point| match is_only_heir(bucket, head, owners_head, source) {
-        Err(error) if error.is_damage() => Ok(false),
-        is_heir => is_heir,
-    };
-    for head in heads.iter().filter(|head| head.is_left_out_by(&owner)) {
-        if comes_from(head)? {
-            return Ok(None);
-        }
-    }
     if has_stopped(owners_head) && !is_shared(listing, owner.writer) {
         return Ok(Some(*owners_head));
     }
     for head in heads.iter().rev().filter(|head| head.kind == Kind::Kept && has_stopped(head)) {
-        if comes_from(head)? {
+        if is_only_heir(bucket, head, owners_head, source)? {
             return Ok(Some(*head));
         }
     }

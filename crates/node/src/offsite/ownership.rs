@@ -10,14 +10,13 @@
 use super::branch;
 use super::bucket::{Bucket, POINTS};
 use super::choice::owner;
-use super::comparison::{Writes, compare, is_ahead, is_only_heir};
+use super::comparison::{Writes, compare, is_only_heir};
 use super::error::Error;
 use super::hosts;
 use super::line;
 use super::listing::Listing;
 use super::origin::{
-    find_last_own_line, find_left_out_directory, find_left_out_line, find_line_before_upgrade, find_line_of_directory,
-    find_stopped_line,
+    find_last_own_line, find_left_out_line, find_line_before_upgrade, find_line_of_directory, find_stopped_line,
 };
 use super::point::{Kind, Point, Run, owner_record};
 use super::record::{Reason, Record};
@@ -104,12 +103,11 @@ pub(super) fn settle(
     }
     // A single server may have become a cluster in the same deploy.
     let is_on_new_host = home.is_none() && (is_single || is_of_single_server(bucket, &newest)?);
-    if is_new_directory && let Some(head) = find_left_out_directory(listing, &heads, source) {
-        return record_move(bucket, listing, &heads, None, vec![head], source);
-    }
-    if (is_on_new_host || is_new_directory)
-        && let Some(head) = unless_overdue(find_left_out_line(bucket, listing, &heads, source))?
-    {
+    let left_out =
+        if is_on_new_host || is_new_directory { find_left_out_line(bucket, listing, &heads, source) } else { Ok(None) };
+    // A partition that is down can hide that a takeover replaced this disk, which then must not pass for a rollback.
+    let may_be_left_out = left_out.is_err();
+    if let Some(head) = unless_overdue(left_out)? {
         return record_move(bucket, listing, &heads, None, vec![head], source);
     }
     // All lines have ended if a restore has replaced them, or the last one's successor has yet to write a point.
@@ -136,6 +134,7 @@ pub(super) fn settle(
         return record_move(bucket, listing, &heads, home, continued, source);
     }
     if is_on_new_host
+        && !may_be_left_out
         && let Some(path) = single_path(source)
         && let Some(head) = unless_overdue(find_stopped_line(bucket, listing, &heads, path, source))?
     {
@@ -204,10 +203,8 @@ fn find_line_of_replaced_clone(
             continue;
         }
         for tip in tips.iter().filter(|tip| tip.is_in_line_of(&head.run) && tip.run != head.run).chain([head]) {
-            match is_only_heir(bucket, tip, owners_head, source) {
-                Ok(true) => return Ok(Some(*head)),
-                Err(error) if !error.is_damage() => return Err(error),
-                _ => {}
+            if is_only_heir(bucket, tip, owners_head, source)? {
+                return Ok(Some(*head));
             }
         }
     }
@@ -238,8 +235,7 @@ fn has_left_behind(
     other: &Point,
     source: &mut dyn Source,
 ) -> Result<bool, Error> {
-    let Some(home) = home else { return Ok(false) };
-    Ok(is_ahead(bucket, &home, other)? && compare(bucket, &home, source)? == Writes::All)
+    home.map_or(Ok(false), |home| is_only_heir(bucket, &home, other, source))
 }
 
 /// Begins a line after the `continued` ones, and ends those.

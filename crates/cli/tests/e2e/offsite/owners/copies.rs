@@ -84,6 +84,7 @@ fn takeover_holds_against_a_disk_clone_with_the_same_host_and_path() {
     }
 }
 
+/// Regression: a copy of it became the owner if production had the longer logs.
 #[test]
 fn second_writer_stays_one_on_the_host_of_the_owner() {
     let folder = folder();
@@ -92,9 +93,23 @@ fn second_writer_stays_one_on_the_host_of_the_owner() {
     staging.restart();
     append_and_wait(&base(&staging), "test");
     staging.terminate();
+    let mut expected = "old real".to_owned();
+    for _ in 0..8 {
+        production.restart();
+        append_and_wait(&base(&production), ".");
+        production.terminate();
+        expected += ".";
+    }
     swap_volume(&mut production, &staging.data);
     append_and_wait(&base(&production), " again");
-    assert_restores_beside(&bucket, "old real", "old test again");
+    assert_restores_beside(&bucket, &expected, "old test again");
+
+    production.terminate();
+    let copy = folder.path().join("copy");
+    copy_folder(&production.data, &copy);
+    swap_volume(&mut production, &copy);
+    append_and_wait(&base(&production), "!");
+    assert_restores_beside(&bucket, &expected, "old test again!");
 }
 
 #[test]

@@ -72,8 +72,13 @@ fn takeover_outlasts_the_deploys_of_both_servers() {
     let [mut production, mut staging] = with_complete_copy(&bucket);
     production.restart();
     highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    append_and_wait(&base(&staging), " too");
+    // The copy has every write of the idle owner, and its restart is no move.
+    staging.terminate();
+    staging.restart();
     append_and_wait(&base(&staging), " again");
     let mut expected = "old ".to_owned();
+    assert_eq!(restore(&bucket).1, expected);
     for _ in 0..2 {
         production.terminate();
         staging.terminate();

@@ -300,7 +300,7 @@ impl Host for Launcher {
         setup.replacement_guard = Some(Arc::new(turn));
         self.leftovers.remove_now(file);
         let database = match Capture::start_new(&launch.name.url, file, options, setup) {
-            Err(_) if !file.exists() => return Ok(None),
+            Err(_) if !file.is_file() => return Ok(None),
             // The program has made the folder read-only since the examination. The next one reports that.
             Err(_) if has_no_place_for_folder(&OsFiles::default(), file) => return Ok(None),
             // The program is still changing the folder.

@@ -485,3 +485,21 @@ fn database_that_is_deleted_in_an_outage_stays_so_after_a_restart_in_it() {
         assert_eq!(restored.exists().then(|| stock(&restored, ROWS)), row.map(|row| format!("{row}\n")));
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_that_takes_the_name_of_a_new_database_stops_nothing() {
+    let place = Place::new(Kind::Folder);
+    let gated = place.gated("URL data/ --files");
+    create(&place, "data/main.db", 1);
+    // Capture begins, and opens the file, somewhere in this range.
+    for delay_ms in (0..400).step_by(40) {
+        let name = place.path(&format!("data/{delay_ms}"));
+        create(&place, &format!("data/{delay_ms}"), 1);
+        std::thread::sleep(Duration::from_millis(delay_ms));
+        fs::remove_file(&name).unwrap();
+        fs::create_dir(&name).unwrap();
+    }
+    confirm(&gated);
+    gated.capture.stop();
+}

@@ -5,6 +5,7 @@ use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::source::Ending;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
@@ -107,8 +108,12 @@ impl Capture {
         !is_open
     }
 
+    /// A folder may have taken its name, or a file that of its folder, before capture has opened it.
     fn is_missing(&self) -> bool {
-        self.context.source.database.try_exists().is_ok_and(|exists| !exists)
+        match self.context.source.database.metadata() {
+            Ok(found) => found.is_dir(),
+            Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
+        }
     }
 
     /// Records that a new file has taken the name of this closed one. A start after a crash would otherwise bring the

@@ -166,7 +166,7 @@ impl Worker {
         (self.context.options.report)(Event::Stopped);
         // The program may be deleting the whole folder, and a new file there would fail that.
         let awaits_replacement = self.source.as_ref().is_some_and(|source| source.reader().awaits_replacement());
-        let may_be_deleted = !self.context.source.database.exists() || awaits_replacement;
+        let may_be_deleted = !self.context.source.database.is_file() || awaits_replacement;
         if self.context.root().is_none() || !(may_be_deleted || self.shared.has_lost_mirror()) {
             self.save_stop(&error);
         }

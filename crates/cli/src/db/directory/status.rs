@@ -70,6 +70,11 @@ pub fn status(directory: &Path, check: bool, json: bool) -> Result<()> {
     let mut inventory = if is_starting { Inventory::of(directory)? } else { inventory(directory)? };
     let mut rows = Vec::from_iter(inventory.replicated.difference(&inventory.excluded).map(|file| Row::of(file)));
     rows.retain(|row| !Inventory::is_gone(&row.file));
+    // A start follows a link that has a stored database's name.
+    let links = inventory.uncovered.iter().filter(|(_, reason)| **reason == Uncovered::LinkOutside);
+    rows.extend(
+        links.filter(|(link, _)| CaptureStatus::of(link).is_ok_and(|it| it.running)).map(|(link, _)| Row::of(link)),
+    );
     rows.extend(inventory.without_stream().filter_map(|file| Row::before_upload(file)));
     for row in &rows {
         inventory.uncovered.remove(&row.file);

@@ -46,6 +46,9 @@ pub(crate) struct Record {
     /// The last run has synced its position before each append, and has kept a journal.
     #[serde(rename = "synced", skip_serializing_if = "std::ops::Not::not")]
     pub is_synced: bool,
+    /// A start has found the disk outdated, and may have replaced only a part of it.
+    #[serde(rename = "outdated", skip_serializing_if = "std::ops::Not::not")]
+    pub is_outdated: bool,
     /// Until its first claim, the paths that the directory had before the download, and that are not stored.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub own: BTreeSet<String>,

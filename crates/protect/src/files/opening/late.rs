@@ -16,12 +16,16 @@ impl Opening {
     pub(super) fn require_intact_files(&self) -> Result<()> {
         let folder = self.folder.locked();
         let last = folder.record.as_ref().and_then(|record| folder.last_run(record.incarnation, &self.mounts()));
-        if last.is_none_or(|last| last.is_same_folder && (last.is_same_boot || last.closed_ms.is_some())) {
+        let why = if folder.record.as_ref().is_some_and(|record| record.is_outdated) {
+            "is older than the stored directory"
+        } else if last.is_some_and(|last| !last.is_same_folder || (!last.is_same_boot && last.closed_ms.is_none())) {
+            "was copied or has lost power"
+        } else {
             return Ok(());
-        }
+        };
         let (root, url) = (self.barrier.disk.root.display(), &self.url);
         Err(Error::Unavailable(format!(
-            "unavailable: {root} was copied or has lost power, so its files must be compared with {url}, which does not respond"
+            "unavailable: {root} {why}, so its files must be compared with {url}, which does not respond"
         )))
     }
 

@@ -4,7 +4,7 @@ mod excluded;
 mod late;
 mod notices;
 mod remembered;
-mod replaced_folders;
+mod taken_names;
 
 pub(crate) use remembered::Remembered;
 
@@ -32,7 +32,8 @@ use crate::files::survey::Survey;
 use crate::files::system::{now_ms, random};
 use crate::platform::Watcher;
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{Options, Retention, UnusedFolder};
+use highwater_client::code::Code;
+use highwater_sqlite::capture::{Condition, Options, Retention, UnusedFolder};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
@@ -107,6 +108,14 @@ impl Opening {
 
     fn load(&mut self) -> Result<()> {
         let Some(store) = Store::open(&self.url, &self.options)? else { return Ok(()) };
+        // The claim would fail too, but only after the databases have been replaced.
+        if store.is_closed {
+            let text = format!(
+                "{} is closed to writes, because it has moved. If that move was interrupted, repeat it",
+                self.url
+            );
+            return Err(Error::Capture(Condition::coded(Code::Rejected, text)));
+        }
         let (mut replay, damage) = match store.load() {
             Err(error) if is_damage(&error) => (store.salvage()?, Some(error)),
             loaded => (loaded?, None),
@@ -249,6 +258,9 @@ impl Opening {
                 )?;
             }
         }
+        if self.origin == Origin::Outdated && self.has_run() {
+            self.mark_outdated()?;
+        }
         if self.sets_commits_aside {
             let before = self.folder.locked().record.clone().unwrap_or_default().disk(&disk.root);
             // A database that the last run has excluded is no part of its state.
@@ -277,6 +289,13 @@ impl Opening {
             self.ahead = Some(plan).filter(|plan| plan.with(Action::Restore).next().is_some());
         }
         Ok(successors)
+    }
+
+    /// Precedes the first change to the disk. If the start ends early, no start in an outage may run on what it has left.
+    fn mark_outdated(&self) -> Result<()> {
+        let mut folder = self.folder.locked();
+        folder.record.get_or_insert_default().is_outdated = true;
+        folder.save(false)
     }
 
     /// `None` unless another machine may still be running.

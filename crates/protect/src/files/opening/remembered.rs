@@ -34,10 +34,10 @@ impl Remembered {
         Record::of(&self.root).is_some_and(|record| record.url == url)
     }
 
-    /// Whether a copy, a power loss or a missing file may keep the program from starting in an outage.
+    /// Whether a copy, an unfinished start, a power loss or a missing file may keep the program from starting in an outage.
     pub fn needs_store(&self, databases: &BTreeSet<PathBuf>) -> bool {
         let Some(record) = Record::of(&self.root) else { return false };
-        if !record.is_of_folder_in(&self.root) {
+        if record.is_outdated || !record.is_of_folder_in(&self.root) {
             return true;
         }
         if record.closed_ms.is_none() {

@@ -25,6 +25,8 @@ const LOADS_MAX: usize = 3;
 pub(crate) struct Store {
     pub remote: CatalogStream,
     pub incarnation: Incarnation,
+    /// A move had closed the stream when it was found.
+    pub is_closed: bool,
     /// Reads go on after damage in the catalog, and so may give a state that never existed.
     pub skips_damage: bool,
     /// All clones share it.
@@ -60,7 +62,7 @@ impl Past {
 
 impl Store {
     pub fn new(remote: CatalogStream, incarnation: Incarnation) -> Self {
-        Self { remote, incarnation, skips_damage: false, damage: Arc::default() }
+        Self { remote, incarnation, is_closed: false, skips_damage: false, damage: Arc::default() }
     }
 
     pub fn skipping_damage(&self) -> Self {
@@ -83,7 +85,7 @@ impl Store {
     }
 
     pub fn find(remote: CatalogStream) -> Result<Option<Self>> {
-        Ok(remote.head()?.map(|head| Self::new(remote, head.incarnation)))
+        Ok(remote.head()?.map(|head| Self { is_closed: head.closed, ..Self::new(remote, head.incarnation) }))
     }
 
     pub fn create(url: &str, options: &Options) -> Result<Self> {

@@ -2,8 +2,8 @@
 
 use super::{listed, write};
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, insert};
-use crate::content::stock_write;
+use crate::capture::site::{CREATE, ROWS, insert};
+use crate::content::{stock, stock_write};
 use crate::fixture::wait_for;
 use std::fs;
 
@@ -71,4 +71,67 @@ fn a_directory_is_not_moved_into_another() {
         assert_eq!(listed(&place, "URL-2"), "z.db");
         place.sql("URL one/", "one/a.db", &insert(2)).ok();
     }
+}
+
+/// Runs `change`, and rolls `URL` back to the time before it.
+fn roll_back(place: &Place, change: &str) {
+    let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
+    place.run(&format!("protect URL one/ -- sh -c '{change}'")).ok();
+    place.run(&format!("db rollback URL --at {time} --yes")).ok();
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn whatever_has_taken_a_database_s_name_gives_way_after_a_rollback() {
+    for change in [
+        "mv one/a.db one/v2.db; ln -s v2.db one/a.db",
+        "mv one/a.db outside.db; ln -s ../outside.db one/a.db",
+        "rm one/a.db; echo note > one/a.db",
+        "rm one/a.db; mkdir one/a.db; touch one/a.db/inner",
+    ] {
+        let place = two_databases("--files");
+        roll_back(&place, change);
+        place.sql("URL one/", "one/a.db", &insert(2)).fails(0, &["in the way of stored databases"]);
+        assert!(!place.path("one/a.db").is_symlink(), "{change}");
+        assert_eq!((place.restored("URL/a.db").as_str(), listed(&place, "URL").as_str()), ("1,2", "a.db b.db photo"));
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_database_that_a_start_reaches_through_a_link_is_in_the_verdict() {
+    let place = two_databases("");
+    fs::rename(place.path("one/a.db"), place.path("outside.db")).unwrap();
+    std::os::unix::fs::symlink("../outside.db", place.path("one/a.db")).unwrap();
+    fs::remove_dir_all(place.path("one/a.db-capture")).unwrap();
+    let _running = place.sidecar("URL one/");
+    assert_eq!(place.run("db status one --json").json()["databases"].as_array().unwrap().len(), 2);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_unfinished_start_leaves_no_mix_to_run_on() {
+    let mut place = Place::new(Kind::Server);
+    write(&place, "one/photo", "tea");
+    place.sql("--files URL one/", "one/a.db", CREATE).ok();
+    roll_back(&place, "echo later > one/photo");
+    // The start fails when it sets that file aside, which follows the start of the databases.
+    write(&place, "one/.highwater/lost", "");
+    place.run("protect URL one/ -- true").fails(1, &["cannot write"]);
+    fs::remove_file(place.path("one/.highwater/lost")).unwrap();
+    place.set_down(true);
+    place.run("protect URL one/ --timeout-s 1 -- true").fails(5, &["is older than the stored directory"]);
+    place.set_down(false);
+    assert_eq!(place.run("protect URL one/ -- cat one/photo").ok(), "tea");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_start_at_a_closed_url_replaces_nothing() {
+    let place = two_databases("--files");
+    stock_write(&place.path("one/a.db"), &insert(2));
+    roll_back(&place, "true");
+    place.run("db move URL URL-2 --yes").ok();
+    place.run("protect URL one/ -- true").fails(1, &["has moved"]);
+    assert_eq!(stock(&place.path("one/a.db"), ROWS), "1,2\n");
 }

@@ -309,7 +309,9 @@ impl Host for Launcher {
         };
         note!("capturing {} to {}", file.display(), database.name.url);
         if self.setup.retention.is_none() && self.registry.files.get().is_none() && !replaces_database {
-            let others = self.registry.databases.locked().clone();
+            // One that has just left may have been renamed to this file.
+            let mut others = self.registry.list_left();
+            others.extend(self.registry.databases.locked().clone());
             warn_of_default_window(file, others.iter().filter_map(|it| it.capture.retention()));
         }
         self.registry.databases.locked().push(database.clone());

@@ -54,7 +54,7 @@ pub(crate) struct Barrier {
     rounds: AtomicUsize,
     /// The last cut is stored, so the databases may send all that they have.
     pub is_lifted: AtomicBool,
-    move_warnings: MoveWarnings,
+    pub(super) move_warnings: MoveWarnings,
 }
 
 /// While it exists, each change starts a cut at once. A round's commits may follow files that came after its ticket.

@@ -3,18 +3,52 @@
 use super::local::disk::Disk;
 use super::name::Name;
 use crate::tree::glob::WILDCARDS;
+use std::collections::BTreeMap;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use std::sync::Once;
+use std::sync::{Once, OnceLock};
+use std::time::SystemTime;
+
+/// Each costs a system call at the start.
+const REMEMBERED_MAX: usize = 10_000;
 
 /// Each is given once, because a program may fill its cache that way.
 pub(super) struct MoveWarnings {
     left_out: Once,
     exposed: Once,
+    /// The paths that were excluded at the start, by their inodes. No event shows a move into a folder that is not
+    /// watched yet, or whether an excluded name was only a temporary one.
+    excluded: OnceLock<BTreeMap<u64, (Name, SystemTime)>>,
+}
+
+/// The inode, and the time of birth that tells it from a later file with that number.
+fn identity(disk: &Disk, name: &Name) -> Option<(u64, SystemTime)> {
+    let found = disk.path(name).symlink_metadata().ok()?;
+    Some((found.ino(), found.created().or_else(|_| found.modified()).ok()?))
 }
 
 impl MoveWarnings {
     pub fn new() -> Self {
-        Self { left_out: Once::new(), exposed: Once::new() }
+        Self { left_out: Once::new(), exposed: Once::new(), excluded: OnceLock::new() }
+    }
+
+    pub fn remember(&self, disk: &Disk, excluded: &[Name]) {
+        let entry = |name: &Name| identity(disk, name).map(|(inode, born)| (inode, (name.clone(), born)));
+        self.excluded.get_or_init(|| excluded.iter().take(REMEMBERED_MAX).filter_map(entry).collect());
+    }
+
+    /// For a path that a cut is about to store.
+    pub fn check_stored(&self, disk: &Disk, name: &Name, inode: u64) {
+        if let Some((old, born)) = self.excluded.get().and_then(|excluded| excluded.get(&inode))
+            && identity(disk, name) == Some((inode, *born))
+        {
+            self.exposed.call_once(|| {
+                log!(
+                    "warning: --exclude leaves out {old}, but that is now at {name}, and is uploaded. Exclude that name \
+                     too. The history keeps what was uploaded for the retention window"
+                );
+            });
+        }
     }
 
     pub fn check(&self, disk: &Disk, old: &Path, new: &Path) {

@@ -91,7 +91,9 @@ fn warn_of_ignored_slash(pattern: &str, directory: &Path) {
     let has_wild_end = names.rsplit('/').next().is_some_and(|name| name.contains(glob::WILDCARDS));
     let may_match_file = || has_wild_end || coverage::matches_a_file(pattern, directory);
     if names != relative && !pattern.starts_with('!') && !readings::is_any_name(names) && may_match_file() {
-        let folders_only = directory.join(relative.trim_start_matches('/'));
+        // A name without a slash matches at any depth, and so must its replacement.
+        let depth = if names.contains('/') { "" } else { glob::ANY_FOLDERS };
+        let folders_only = directory.join(depth).join(relative.trim_start_matches('/'));
         log!(
             "warning: {} leaves out files too. To match only folders, begin with the directory's own path, as in `{}`",
             flag(pattern),

@@ -89,7 +89,7 @@ impl Uncovered {
             Self::Damaged => "has a damaged database header",
             Self::Unsupported => "is a database that cannot be captured under its name or in its folder",
             Self::Link => "is a symbolic link",
-            Self::LinkOutside => "is a symbolic link that leaves the directory",
+            Self::LinkOutside => "is a symbolic link that leaves the directory, or has no target",
             Self::LinkToDatabase => "is a symbolic link that leads to a database outside the directory",
             Self::Unreadable | Self::Hidden => "cannot be read by this user",
             Self::Encrypted => "is a database with an encrypted header",

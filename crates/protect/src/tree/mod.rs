@@ -253,7 +253,7 @@ impl<F: Files> Tree<F> {
         let new = Vec::from_iter(entries.difference(&self.named).cloned());
         if !new.is_empty() {
             let text = if self.has_catalog {
-                "a symbolic link is stored, but not its target outside the directory"
+                "a symbolic link is stored, but not its target, which is missing or outside the directory"
             } else {
                 "only SQLite databases are replicated. Add --files, or back up the other files yourself"
             };

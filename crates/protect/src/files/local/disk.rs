@@ -35,6 +35,8 @@ pub(crate) struct Scan {
     pub paths: BTreeMap<Name, Stat>,
     /// Nothing is known of these, or of what they hold.
     pub unreadable: BTreeSet<Name>,
+    /// The outermost paths that a pattern leaves out.
+    pub excluded: Vec<Name>,
     /// What an interrupted restore has left.
     pub temporary: Vec<PathBuf>,
 }
@@ -184,6 +186,10 @@ impl Disk {
         while let Some(name) = unread.pop() {
             let stat = match self.stat(&name) {
                 Ok(Some(stat)) if !name.belongs_to(|it| databases.contains(it)) => stat,
+                Ok(None) if self.excluded.matches(&self.root, name.path()) => {
+                    scan.excluded.push(name);
+                    continue;
+                }
                 Ok(_) => continue,
                 Err(_) => {
                     scan.unreadable.insert(name);

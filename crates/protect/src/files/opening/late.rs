@@ -46,6 +46,7 @@ impl Opening {
         // a folder that cannot be watched.
         let folders = scan.paths.iter().filter(|(_, stat)| stat.kind == Kind::Directory).map(|(name, _)| name);
         folders.chain([&Name::root()]).for_each(|folder| drop(self.barrier.watch(folder)));
+        self.barrier.move_warnings.remember(disk, &scan.excluded);
         self.scan = Some(scan);
         let mut folder = self.folder.locked();
         // A run that keeps no journal would not have taken its lines back.

@@ -390,6 +390,7 @@ impl Opening {
         let (index, downloaded) = (std::mem::take(&mut self.index), std::mem::take(&mut self.downloaded));
         let mut survey = Survey::of(disk, &databases, catalog, &index, &self.options)?;
         survey.outdated.clone_from(self.outdated_paths());
+        self.barrier.move_warnings.remember(disk, &survey.scan.excluded);
         survey.find_deleted(&self.barrier.journal.locked());
         if let Origin::Crashed { until_ms } = self.origin {
             survey.find_tears(self.crash(until_ms), disk, store, catalog)?;

@@ -112,7 +112,12 @@ impl Host for OsHost {
     }
 
     fn stat(&mut self, name: &Name) -> io::Result<Option<Stat>> {
-        self.shared.barrier.disk.stat(name)
+        let barrier = &self.shared.barrier;
+        let stat = barrier.disk.stat(name)?;
+        if let Some(stat) = stat {
+            barrier.move_warnings.check_stored(&barrier.disk, name, stat.stamp.inode);
+        }
+        Ok(stat)
     }
 
     fn list(&mut self, folder: &Name) -> io::Result<Vec<Name>> {

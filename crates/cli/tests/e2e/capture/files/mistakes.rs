@@ -255,3 +255,11 @@ fn an_earlier_database_in_the_live_directory_and_a_deletion_of_files_are_explain
     place.run("restore URL data/ --only a.db --at '0s ago'").fails(0, &["db rollback"]);
     place.run("db delete URL").fails(3, &["1 database and other files"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_rename_that_shortens_a_database_s_window_is_named() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL data/ --retention 30d", "data/a.db", CREATE).ok();
+    place.run("protect URL data/ -- mv data/a.db data/c.db").fails(0, &["c.db gets 1 day of history"]);
+}

@@ -298,6 +298,24 @@ fn an_excluded_file_that_moves_out_of_its_pattern_is_named() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_excluded_path_is_named_however_it_gets_a_stored_name() {
+    for (pattern, program, is_named) in [
+        ("data/conf", "mv conf conf.old", true),
+        ("/conf/key", "mkdir old; mv conf old/", true),
+        ("/conf/key", "mv conf c2; mv c2 c3", true),
+        ("key", "mv conf/key conf/key.bak", true),
+        ("*.tmp", "echo tea > photo.tmp; mv photo.tmp photo", false),
+        ("key", "rm conf/key; sleep 0.1; echo tea > conf/photo", false),
+    ] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/conf/key", "secret");
+        let run = place.run(&format!("protect --files URL data/ --exclude '{pattern}' -- sh -c 'cd data; {program}'"));
+        assert_eq!(run.fails(0, &[]).contains("is uploaded"), is_named, "{program}: {}", run.stderr);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_wider_pattern_is_not_taken_for_a_dropped_one() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/.env", "secret");
@@ -458,7 +476,7 @@ fn a_pattern_for_subfolders_spares_the_root_and_one_for_a_folder_warns_of_a_file
     write(&place, "data/bin/cache", "tea");
     place
         .sql("--quiet URL data/ --exclude '[0-9a-f]*/*.db' --exclude cache/", "data/main.db", CREATE)
-        .fails(0, &["matches only in subfolders", "leaves out files too"]);
+        .fails(0, &["matches only in subfolders", "leaves out files too", "data/**/cache/"]);
     assert_eq!(listed(&place, "URL"), "main.db");
 }
 

@@ -383,7 +383,8 @@ export class QueueWorker {
     // A node may hang after the leases have begun. Another must return them, and extend them, before they end.
     const requestedAt = performance.now();
     const failoverMs = 1000 * (waitSeconds + leaseSeconds / 3);
-    const { messages, withheld, runAlone, aloneSeconds } = await receive(this.transport, request, { ...retries, failoverMs }, idPrefix);
+    // A stop must release those too, or they lose an attempt without having run.
+    const { messages, withheld, runAlone, aloneSeconds } = await receive(this.transport, request, { ...retries, failoverMs, recovers: true }, idPrefix);
     const mayStart = !this.isPaused();
     // A server that sends no limit may reject a marked token.
     const mayShare = Boolean(aloneSeconds);

@@ -53,6 +53,8 @@ export interface Retries {
   mayRepeat?: () => Promise<boolean>;
   /** If there is another node, the first gets this long. That doubles, in case all are only slow. */
   failoverMs?: number;
+  /** After `signal`, another node is asked for an unknown outcome once more. */
+  recovers?: boolean;
 }
 
 /** No connection was established, so the server got nothing. */
@@ -83,11 +85,18 @@ export class Transport {
   async request<T>(method: string, path: string, body?: object, retries: Retries = {}): Promise<T> {
     const text = body && encodeBody(body);
     let nextTimeoutMs = this.#servers.length > 1 ? (retries.failoverMs ?? TIMEOUT_MS) : TIMEOUT_MS;
-    return this.retry(() => {
+    const attempt = (): Promise<unknown> => {
       const timeoutMs = Math.min(nextTimeoutMs, TIMEOUT_MS);
       nextTimeoutMs = 2 * timeoutMs;
       return this.attempt(method, path, text, retries.cancel, timeoutMs);
-    }, retries);
+    };
+    try {
+      return await this.retry<T>(attempt, retries);
+    } catch (error) {
+      const isStopping = retries.signal?.aborted && !retries.cancel?.aborted;
+      if (!(retries.recovers && isStopping && this.#servers.length > 1 && error instanceof QueueError && error.unconfirmed)) throw error;
+      return (await attempt()) as T;
+    }
   }
 
   /** One request to the current node. Later ones go to the next node if this one may be at fault. */

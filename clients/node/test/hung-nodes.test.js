@@ -82,6 +82,17 @@ test("a job that was leased through a hung node keeps its lease", async (context
   assert.deepEqual(seen, [[1, 0]]);
 });
 
+test("a stop releases a job that was leased through a hung node", async (context) => {
+  const name = randomUUID();
+  const direct = new Queue(name, { token });
+  await direct.create({ leaseSeconds: 9 });
+  await direct.send("job");
+  const node = await startNode(context);
+  node.hangsAfter = `/v1/queues/${name}/receive`;
+  await new Queue(name, { token, url: node.url, nodes: [HIGHWATER_URL] }).work(() => {}, { signal: AbortSignal.timeout(2000), onError() {} });
+  assert.deepEqual((await direct.receive({ waitSeconds: 0 })).map(({ attempts }) => attempts), [1]);
+});
+
 test("a job outlives its lease while a new primary holds its retake", async (context) => {
   const responses = {
     q: () => ({ leaseSeconds: 2, retakeSeconds: 15 }),

@@ -79,6 +79,23 @@ class HungNodes(Case):
         self.enterContext(Queue(self.name, node.url, token=TOKEN, nodes=[SERVER])).work(handle, stop=stop)
         self.assertEqual(seen, [(1, 0)])
 
+    def test_stop_releases_a_job_that_was_leased_through_a_hung_node(self) -> None:
+        node, resumed, stop = self.proxy(), threading.Event(), threading.Event()
+        self.addCleanup(resumed.set)
+        direct = self.enterContext(Queue(self.name, token=TOKEN))
+        direct.create(lease_seconds=9)
+        direct.send("job")
+
+        def stop_and_hang(response: bytes) -> bytes:
+            if b'"job"' in response:
+                stop.set()
+                resumed.wait()
+            return response
+
+        node.rewrite = stop_and_hang
+        self.enterContext(Queue(self.name, node.url, token=TOKEN, nodes=[SERVER])).work(lambda _: None, stop=stop)
+        self.assertEqual([message.attempts for message in direct.receive(wait_seconds=0)], [1])
+
     def test_job_outlives_its_lease_while_a_new_primary_holds_its_retake(self) -> None:
         node, retaken, stop = self.proxy(), threading.Event(), threading.Event()
         queue = self.enterContext(Queue(self.name, node.url, token=TOKEN))

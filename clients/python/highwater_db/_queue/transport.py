@@ -80,8 +80,12 @@ class Transport:
         may_repeat: Callable[[], Awaitable[bool]] | None = None,
         give_up: Callable[[], bool] = lambda: False,
         failover: float = _TIMEOUT_SECONDS,
+        recover: bool = False,
     ) -> dict[str, Any]:
-        """If there is another node, the first gets `failover` seconds. That doubles, in case all are only slow."""
+        """If there is another node, the first gets `failover` seconds. That doubles, in case all are only slow.
+
+        With `recover`, another node is asked for an unknown outcome once more after `give_up`.
+        """
         timeout = failover if len(self._servers) > 1 else _TIMEOUT_SECONDS
 
         def attempt() -> Awaitable[dict[str, Any]]:
@@ -90,7 +94,12 @@ class Transport:
             timeout = 2 * own_timeout
             return self.attempt(method, path, body, own_timeout)
 
-        return await self.retry(attempt, may_repeat, give_up)
+        try:
+            return await self.retry(attempt, may_repeat, give_up)
+        except QueueError as error:
+            if not (recover and error.unconfirmed and give_up() and len(self._servers) > 1):
+                raise
+        return await attempt()
 
     async def attempt(
         self, method: str, path: str, body: object = None, timeout: float = _TIMEOUT_SECONDS

@@ -308,7 +308,10 @@ class Worker:
         body = receive_request(count, wait, lease, self.options.groups, id_prefix)
         # A node may hang after the leases have begun. Another must return them, and extend them, before they end.
         requested_at, timeout = time.monotonic(), wait + lease / 3
-        response = complete(self._transport.request("POST", "/receive", body, give_up=self.stopping, failover=timeout))
+        # A stop must release those too, or they lose an attempt without having run.
+        response = complete(
+            self._transport.request("POST", "/receive", body, give_up=self.stopping, failover=timeout, recover=True)
+        )
         received = response["messages"]
         alone_id = next(iter(response.get("runAlone", [])), None)
         alone = None

@@ -46,6 +46,9 @@ pub(super) fn list(
         .map_err(exit::of)
         .map_err(|error| explain_file(error, url))?;
     drop(progress);
+    if history.follows_damage {
+        eprintln!("highwater: warning: a part of the earlier history of {url} is lost, so this begins at a snapshot");
+    }
     // `history.last.time` is the highest commit time so far, which is an earlier commit's if a clock was ahead.
     let last_time = history
         .commits

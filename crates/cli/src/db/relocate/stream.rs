@@ -89,6 +89,8 @@ impl Move<'_> {
         match restore::history(url, self.client(), Until::commit(1), 1, &mut |_| ()) {
             Ok(history) => Ok(history.oldest.is_some()),
             Err(StreamError::NotFound { .. } | StreamError::Empty { .. }) => Ok(false),
+            // The restore that follows shows whether the latest state needs that part.
+            Err(StreamError::Damaged { .. }) => Ok(true),
             Err(error) => Err(exit::of(error)),
         }
     }

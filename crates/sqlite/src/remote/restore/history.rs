@@ -20,10 +20,13 @@ pub struct History {
     pub snapshot: Option<Boundary>,
     /// The last commits read, oldest first.
     pub commits: VecDeque<Commit>,
+    /// Earlier commits are retained, but cannot all be read.
+    pub follows_damage: bool,
     limit: usize,
 }
 
-/// Reads the retained stream and lists the last `limit` commits up to `until`.
+/// Reads the retained stream and lists the last `limit` commits up to `until`. It begins after damage that a snapshot
+/// has bridged.
 /// # Errors
 /// See [`StreamError`].
 pub fn history(
@@ -35,9 +38,27 @@ pub fn history(
 ) -> Result<History, StreamError> {
     let remote = RemoteStream::new(url, client)?;
     let source = Source::open(&remote)?;
-    let start = source.oldest();
+    let mut history = read_from(&source, (source.oldest(), source.oldest_restorable()), until, limit, progress);
+    // A repair takes a snapshot, and leaves the damage before it until that expires.
+    let later = source.manifest.images.iter().rev().filter(|it| it.boundary.offset > source.oldest().offset);
+    for image in later.filter(|image| image.fits(until)) {
+        if matches!(history, Err(StreamError::Damaged { .. })) {
+            history = read_from(&source, (image.boundary, image.restorable()), until, limit, progress);
+            history = history.map(|history| History { follows_damage: true, ..history });
+        }
+    }
+    history
+}
+
+/// Replays from `start`, from which `oldest` is the first state that can be restored.
+fn read_from(
+    source: &Source<'_>,
+    (start, oldest): (Boundary, Boundary),
+    until: Until,
+    limit: usize,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<History, StreamError> {
     let snapshot = source.manifest.images.first().map(|image| image.boundary);
-    let oldest = source.oldest_restorable();
     let mut history = History {
         oldest: (oldest.lsn > 0).then_some((oldest.lsn, oldest.time)),
         snapshot,

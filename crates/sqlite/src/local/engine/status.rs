@@ -119,7 +119,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn publish_now(&self) {
+    pub(crate) fn publish_now(&self) {
         // A page that cannot be written is replaced by the next one.
         drop(self.publish_status(wall()));
     }

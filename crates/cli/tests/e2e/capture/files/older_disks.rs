@@ -135,3 +135,12 @@ fn a_start_at_a_closed_url_replaces_nothing() {
     place.run("protect URL one/ -- true").fails(1, &["has moved"]);
     assert_eq!(stock(&place.path("one/a.db"), ROWS), "1,2\n");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_program_at_a_closed_url_is_never_protected() {
+    let place = two_databases("");
+    place.run("db move URL URL-2 --yes").ok();
+    let check = format!("{} db status --check one", env!("CARGO_BIN_EXE_highwater"));
+    place.run(&format!("protect URL one/ -- {check}")).fails(5, &["not protected", "closed to writes"]);
+}

@@ -197,7 +197,7 @@ pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> b
     while is_reachable
         && Instant::now() < deadline
         // A stream that has moved never opens again.
-        && !mirror.replication.is_stream_closed()
+        && !(mirror.replication.is_stream_closed() && mirror.replication.trouble_code() == Code::Rejected)
         && mirror.replication.wait_until(RACE_PAUSE, |_| mirror.is_claimed()) == Ok(false)
     {
         // The replicator drops the request if it finds that the stream already has the pending commits.
@@ -207,6 +207,10 @@ pub(super) fn claim(context: &Context, mirror: &Mirror, is_reachable: bool) -> b
             has_explained = true;
             (context.options.report)(Event::Paused(format!("still waiting: {}", mirror.replication.trouble())));
         }
+    }
+    // The program starts next, and `db status` must not call it protected until the next periodic page.
+    if !mirror.replication.trouble().is_empty() {
+        engine.publish_now();
     }
     engine.stop_reason().is_none()
 }

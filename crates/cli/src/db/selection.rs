@@ -176,6 +176,9 @@ impl Selection {
             return;
         }
         let names = &record.lost_history;
+        if names.contains(FILES) && below.has_files() && self.files.is_none() && self.lost.insert(FILES.to_owned()) {
+            eprintln!("highwater: warning: the other files have lost their history of that time, and are left out");
+        }
         for (name, _) in below.databases.extract_if(.., |(name, it)| names.contains(name) && !existed(it, self.at)) {
             eprintln!("highwater: warning: {name} has lost its history of that time, and is left out");
             self.lost.insert(name);

@@ -135,7 +135,13 @@ impl DirectoryStart<'_> {
         let mut record = unfinished::finish_rollback(start.catalog, &directory.ownership, record)?;
         let transfers = self.transfers(&record);
         let losses = self.find_losses(&record, &found.captured, &remembered);
+        let has_lost_catalog = self.abandon_lost_catalog(&remembered);
         self.look_at_files(remembered, is_listed)?;
+        if let Some(opening) = self.files.as_mut().filter(|_| has_lost_catalog && !record.members.is_empty()) {
+            // Only the record still shows which streams are those of deleted databases.
+            let is_member = |file: &Path| record.members.contains(&*self.tree.relative(file).to_string_lossy());
+            opening.record_deletions(&files.extract_if(.., |file| !is_member(file) && !file.exists()).collect());
+        }
         moved::discard_mirrors(&mut found, directory, &start.config.options)?;
         vacated::resume_renames(&found.databases, is_listed.then_some(&mut record.renamed), directory, start.launcher)?;
         let mut displaced = BTreeSet::new();
@@ -343,6 +349,25 @@ impl DirectoryStart<'_> {
         }
     }
 
+    /// Only a directory that has the files may take the place of a catalog whose root is lost. Returns whether it does.
+    fn abandon_lost_catalog(&self, remembered: &Remembered) -> bool {
+        let (ownership, options) = (&self.directory.ownership, &self.start.config.options);
+        let url = &ownership.url;
+        if !options.adopt || !remembered.had_files_at(url) || !self.start.catalog.abandon_remains(url) {
+            return false;
+        }
+        log!(
+            "warning: no file could be restored from {url}, so those here begin a new history, without any that --exclude \
+             leaves out. The earlier objects stay, and count again if the provider restores their root"
+        );
+        let recorded =
+            ownership.update_record(options.timeout, |record| _ = record.lost_history.insert(FILES.to_owned()));
+        if let Err(error) = recorded {
+            log!("warning: the loss cannot be recorded: {error}");
+        }
+        true
+    }
+
     /// Precedes the start of any database, whose commits must then wait for their files.
     fn look_at_files(&mut self, remembered: Remembered, is_listed: bool) -> Result<()> {
         let Directory { root, excluded, ownership, .. } = self.directory;
@@ -353,17 +378,6 @@ impl DirectoryStart<'_> {
         let mut disk = Disk { root: root.clone(), excluded: excluded.clone(), foreign: self.tree.foreign.clone() };
         for ownership in self.start.ownerships {
             disk.leave_out_bucket(&ownership.url);
-        }
-        // Only a directory that has the files may take the place of a catalog whose root is lost.
-        if config.options.adopt && remembered.had_files_at(&ownership.url) {
-            let is_abandoned = self.start.catalog.abandon_remains(&ownership.url);
-            if is_abandoned {
-                log!(
-                    "warning: no file could be restored from {}, so those here begin a new history. The earlier objects \
-                     stay, and count again if the provider restores their root",
-                    ownership.url
-                );
-            }
         }
         let opening =
             Opening::look(config, &ownership.url, disk, remembered, is_listed.then_some(self.tree.has_catalog))?;

@@ -68,7 +68,7 @@ impl Opening {
         !self.is_damaged && kind.is_some_and(|kind| kind != Kind::Directory)
     }
 
-    /// Has the first cut record the deletion of the databases whose folder was replaced. The history keeps them.
+    /// Has the first cut record the deletion of these databases. The history keeps them.
     pub fn record_deletions(&mut self, databases: &BTreeSet<PathBuf>) {
         let deletions = self.names(databases).into_iter().map(|name| Change::DeleteDatabase(name, now_ms()));
         self.reconciled.changes.extend(deletions);

@@ -353,3 +353,36 @@ fn an_older_disk_fences_no_writer_over_damage_and_starts_after_the_repair() {
     gated.capture.stop();
     assert_eq!(place.sql("URL older/", "older/a.db", ROWS).ok(), "1,2,3,4,5\n");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn damage_that_was_repaired_blocks_no_later_command() {
+    for harm in [Harm::Lose, Harm::Flip] {
+        let (place, gated) = running(Kind::Folder);
+        harm.apply(&object(&place, "a.db", "log"));
+        place.run("db verify data");
+        await_protection(&place);
+        stock_write(&place.path("data/a.db"), &insert(4));
+        confirm(&gated);
+        let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
+        stock_write(&place.path("data/a.db"), &insert(5));
+        gated.capture.stop();
+        place.run("db history URL").fails(0, &["begins at a snapshot"]);
+        place.run(&format!("db rollback URL --at {time} --yes")).ok();
+        place.run("db move URL URL-2 --yes").ok();
+        assert_eq!(place.restored("URL-2/a.db"), "1,2,3,4");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_new_catalog_brings_no_deleted_database_back_and_hides_no_loss() {
+    let (place, gated) = running(Kind::Folder);
+    gated.capture.stop();
+    let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
+    place.run("protect URL data/ -- rm data/b.db").ok();
+    Harm::Lose.apply(&place.path("replica/app/root"));
+    place.run("protect URL data/ --adopt -- test ! -e data/b.db").ok();
+    assert_eq!(super::listed(&place, "URL"), "a.db first second third");
+    place.run(&format!("db restore URL past/ --at {time}")).fails(6, &["other files have lost their history"]);
+}

@@ -3,7 +3,7 @@
 use super::Opening;
 use crate::error::Result;
 use crate::files::catalog::Catalog;
-use crate::files::entry::Kind;
+use crate::files::entry::{Kind, Stat};
 use crate::files::local::added_patterns::Returning;
 use crate::files::local::folder::Record;
 use crate::files::local::plan::Origin;
@@ -12,7 +12,7 @@ use crate::files::reconcile::list;
 use crate::files::system::show_time;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{key_flag, quoted};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 impl Opening {
@@ -40,6 +40,18 @@ impl Opening {
     pub(super) fn outdated_paths(&self) -> &BTreeSet<Name> {
         static NONE: BTreeSet<Name> = BTreeSet::new();
         if self.origin.wrote_last() && !self.options.adopt { &self.returning.outdated } else { &NONE }
+    }
+
+    /// The paths of an outdated disk that were never part of the stored directory, because a pattern has left them out
+    /// until now. This disk has their only copy.
+    pub(super) fn never_stored(&self, paths: &BTreeMap<Name, Stat>) -> BTreeSet<String> {
+        let disk = &self.barrier.disk;
+        let last = self.last_record().filter(|last| last.excluded != disk.excluded && self.origin == Origin::Outdated);
+        let Some(Record { excluded: last, mut added_patterns, .. }) = last else { return BTreeSet::new() };
+        added_patterns.mark_overtaken();
+        let outdated = added_patterns.returning(&last.plain, paths).outdated;
+        let was_left_out = |name: &&Name| name.belongs_to(|it| last.matches(&disk.root, it.path()));
+        paths.keys().filter(was_left_out).filter(|name| !outdated.contains(name)).map(Name::to_string).collect()
     }
 
     /// These stored databases are excluded, so no capture sees a file take the place of their folder.

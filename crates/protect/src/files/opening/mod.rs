@@ -398,7 +398,8 @@ impl Opening {
         // The other machine may have changed a file since the check before the claim, and it is too late to refuse.
         let origin = if self.origin == Origin::Unknown { Origin::Copied } else { self.origin };
         let is_empty = survey.findings.is_empty();
-        let mut plan = Plan::new(survey, origin, &self.own_paths());
+        let own = &self.own_paths() | &self.never_stored(&survey.scan.paths);
+        let mut plan = Plan::new(survey, origin, &own);
         plan.discard(disk, move |name, stat| downloaded.contains(name) && index.is_unchanged(name, &stat.stamp));
         let mut folder = self.folder.locked();
         // A power loss may tear the files that are restored next, and the next start must then restore them again.

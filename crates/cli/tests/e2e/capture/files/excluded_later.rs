@@ -150,3 +150,17 @@ fn a_stored_file_that_a_new_machine_skips_and_then_replaces_is_named_both_times(
     place.follow(second.fails(0, &["replace what is stored", "keys/master"]), "restore").ok();
     assert_eq!(read(&place, "earlier/keys/master").unwrap(), "real");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_outdated_disk_that_drops_a_pattern_uploads_only_what_was_never_stored() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "one/uploads/photo", "only copy");
+    write(&place, "one/sub/gone", "old");
+    place.sql("--files URL one/ --exclude uploads", "one/app.db", CREATE).ok();
+    place.run("protect URL one/ --exclude uploads --exclude sub -- true").ok();
+    place.run("protect URL two/ -- rm -r two/sub").ok();
+    place.run("protect URL one/ -- true").ok();
+    assert_eq!(listed(&place, "URL"), "app.db uploads uploads/photo");
+    assert_eq!(lost(&place, "one", "sub/gone"), ["old"]);
+}

@@ -2,7 +2,7 @@
 
 use super::{listed, noise, read, tree, write};
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::CREATE;
+use crate::capture::site::{CREATE, insert};
 use crate::content::stock_write;
 use highwater_base::{Clock as _, rfc3339};
 use serde_json::json;
@@ -230,4 +230,23 @@ fn status_of_a_parent_covers_the_files_below_it() {
     status().ok();
     drop(uploads);
     place.run("status srv --check").fails(5, &["uploads: protect is not running"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_database_that_is_restored_into_a_protected_directory_stops_nothing() {
+    for flag in ["--files", ""] {
+        let place = Place::new(Kind::Server);
+        fs::create_dir_all(place.path("data/db")).unwrap();
+        place.sql(&format!("{flag} URL data/"), "data/db/a.db", CREATE).ok();
+        place.run("restore URL/db/a.db data/stopped.db").ok();
+        let gated = place.gated("URL data/");
+        place.run("restore URL/db/a.db data/copy.db").ok();
+        stock_write(&place.path("data/copy.db"), &insert(2));
+        crate::capture::directories::confirm(&gated);
+        gated.capture.stop();
+        assert_eq!(["URL/stopped.db", "URL/copy.db"].map(|url| place.restored(url)), ["1", "1,2"]);
+        place.run("restore URL/db/a.db outside.db").ok();
+        assert!(place.path("outside.db-highwater").exists());
+    }
 }

@@ -3,6 +3,11 @@
 use highwater_client::Cause;
 use highwater_objects::Fault;
 
+/// The choice that loses nothing comes first.
+const WITHOUT_ROOT: &str = "Restore it at the provider. If that is impossible, first restore what is left into a new \
+    directory, and keep that. Then start once with --adopt on the machine that wrote last, which uploads what that has, \
+    and GIVES UP the history and any stored path that it lacks or excludes. Any other copy needs a new URL";
+
 /// Why an operation on a stream in a bucket failed. Objects are named relative to the stream's URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -62,18 +67,10 @@ pub enum Error {
     )]
     WentBack,
     /// The root is missing, but the stream's other objects are there.
-    #[error(
-        "the object root is missing, but other objects of the database are there. Restore it at the provider. If that \
-         is impossible, start once with --adopt on the machine that wrote last, which uploads what that has and gives \
-         up the history. Without that machine, a restore reads what is left. Any other copy needs a new URL"
-    )]
+    #[error("the object root is missing, but other objects of the database are there. {WITHOUT_ROOT}")]
     RootMissing,
     /// The root fails its checksum.
-    #[error(
-        "the object root is corrupt. Restore it at the provider. If that is impossible, start once with --adopt on the \
-         machine that wrote last, which uploads what that has and gives up the history. Without that machine, a restore \
-         reads what is left. Any other copy needs a new URL"
-    )]
+    #[error("the object root is corrupt. {WITHOUT_ROOT}")]
     RootCorrupt,
     /// An object that the stream needs does not exist.
     #[error("the object {0} is missing")]

@@ -357,8 +357,8 @@ impl DirectoryStart<'_> {
             return false;
         }
         log!(
-            "warning: no file could be restored from {url}, so those here begin a new history, without any that --exclude \
-             leaves out. The earlier objects stay, and count again if the provider restores their root"
+            "warning: the root of {url} is lost, so the files here begin a new history, without any that are missing or \
+             excluded. The earlier objects stay, and count again if the provider restores their root"
         );
         let recorded =
             ownership.update_record(options.timeout, |record| _ = record.lost_history.insert(FILES.to_owned()));

@@ -60,7 +60,8 @@ pub(crate) struct Plan {
 }
 
 impl Plan {
-    /// `own` are the paths that no other machine can have deleted, such as those that a new directory had before its download.
+    /// `own` are the paths that no other machine can have deleted, such as those that a new directory had before its
+    /// download.
     pub fn new(survey: Survey, origin: Origin, own: &BTreeSet<String>) -> Self {
         let origin = survey.refine_origin(origin);
         let mut actions = BTreeMap::new();

@@ -148,7 +148,8 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     }
     println!(
         "Start the application with the new URL, after moving its files aside. If the machine that wrote last is the first to \
-         start, and nothing was rolled back since its stop, it can keep them and add --adopt once, which replaces the moved database with its file. Each old stream keeps its history until `highwater db delete`"
+         start, and nothing was rolled back since its stop, it can keep them and add --adopt once, which replaces the \
+         moved database with its file. Each old stream keeps its history until `highwater db delete`"
     );
     Ok(())
 }

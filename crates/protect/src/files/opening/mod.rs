@@ -1,4 +1,5 @@
-//! The files' part of a start. It looks before any claim, and changes the directory only after all of them.
+//! The files' part of a start. It looks before any claim, and replaces files only after all of them. Only what is in the
+//! way of a database is moved earlier.
 
 mod excluded;
 mod late;

@@ -5,6 +5,7 @@ use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
+use highwater_protect::files::Stored;
 
 /// The members of a first start begin one after the other, and a restore in between would give only some.
 const FIRST_START_MS: u64 = 60_000;
@@ -23,7 +24,7 @@ pub(super) fn explain(error: anyhow::Error, url: &str, at: Option<Millis>, nodes
         String::new()
     } else {
         format!(
-            ". That lacks the databases or files that were first stored in the next minute. To get those too, use {whole}"
+            ". That lacks databases or files that the first start stored a moment later. To get those too, use {whole}"
         )
     };
     exit::with_advice(&error, &format!("The oldest time that can be restored is {first}{later}"))
@@ -51,22 +52,30 @@ fn find(url: &str, nodes: Option<&Nodes>) -> Result<Option<Oldest>> {
         let times = if oldest.commit > 1 { &mut retained } else { &mut began };
         times.extend(oldest.time_ms);
     }
-    if below.has_files() {
-        let stored = files::salvage(url, nodes)?;
+    let stored = below.has_files().then(|| files::salvage(url, nodes)).transpose()?;
+    if let Some(stored) = &stored {
         began.extend(stored.history(0, 0)?.0);
         retained.extend(stored.retained_from_ms()?);
-        // A restore between two states of the files takes the databases back to the first, which they may have left.
-        if let Some(time_ms) = retained.iter().copied().max()
-            && stored.at(time_ms)?.is_some_and(|(_, used_ms)| used_ms < time_ms)
-        {
-            let (_, revisions) = stored.history(usize::MAX, time_ms + NEXT_STATE_MS_MAX)?;
-            retained.extend(revisions.iter().map(|revision| revision.time_ms).find(|next_ms| *next_ms > time_ms));
-        }
     }
-    if let Some(time) = retained.into_iter().max().map(Millis) {
+    let reaching =
+        |time_ms| stored.as_ref().map_or(Ok(time_ms), |stored| time_that_reaches(stored, time_ms)).map(Millis);
+    if let Some(time_ms) = retained.into_iter().max() {
+        let time = reaching(time_ms)?;
         return Ok(Some(Oldest { first: time, whole: time }));
     }
     let first_ms = began.iter().copied().min().unwrap_or(0);
     let first_start_ms = began.into_iter().filter(|time_ms| time_ms - first_ms <= FIRST_START_MS).max();
-    Ok(first_start_ms.map(|whole_ms| Oldest { first: Millis(first_ms), whole: Millis(whole_ms) }))
+    first_start_ms.map(|whole_ms| Ok(Oldest { first: Millis(first_ms), whole: reaching(whole_ms)? })).transpose()
+}
+
+/// The first time whose restore has the commits of `time_ms`. One between two states of the files takes the databases
+/// back to the first of them.
+fn time_that_reaches(stored: &Stored, time_ms: u64) -> Result<u64> {
+    if stored.at(time_ms)?.is_none_or(|(_, used_ms)| used_ms >= time_ms) {
+        return Ok(time_ms);
+    }
+    let (_, revisions) = stored.history(usize::MAX, time_ms + NEXT_STATE_MS_MAX)?;
+    // A state that changes only folders is no revision.
+    let mut later = revisions.iter().map(|revision| revision.time_ms).chain([stored.contents().time_ms]);
+    Ok(later.find(|next_ms| *next_ms > time_ms).unwrap_or(time_ms))
 }

@@ -250,3 +250,19 @@ fn a_database_that_is_restored_into_a_protected_directory_stops_nothing() {
         assert!(place.path("outside.db-highwater").exists());
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_advised_time_has_a_database_that_was_created_between_two_cuts() {
+    for _ in 0..4 {
+        let place = Place::new(Kind::Folder);
+        let running = place.sidecar("--files URL data/");
+        write(&place, "data/before", "tea");
+        stock_write(&place.path("data/app.db"), CREATE);
+        write(&place, "data/after", "tea");
+        running.stop();
+        let early = place.run("ls URL --at '1d ago'");
+        let advised = early.fails(2, &["The oldest time"]).split_whitespace().last().unwrap();
+        assert!(listed(&place, &format!("URL --at {advised}")).contains("app.db"), "{}", early.stderr);
+    }
+}

@@ -106,7 +106,7 @@ impl Stream {
 
     /// Probes the provider, unless that has succeeded before. Every write needs it.
     pub fn require_conditions(&self, timeout: Duration) -> Result<()> {
-        // An inferred root fences nobody, and may not name every object that is needed.
+        // An inferred root fences no writer, and may not name every object that is needed.
         if self.memory.locked().has_inferred_root() {
             return Err(Error::RootMissing);
         }

@@ -145,7 +145,7 @@ fn a_stored_file_that_a_new_machine_skips_and_then_replaces_is_named_both_times(
     place.sql("--files URL one/", "one/app.db", CREATE).ok();
     let first = place.run("protect URL two/ --exclude keys --exclude cache.db -- true");
     assert!(!first.fails(0, &["not restored: cache.db, keys/master"]).contains("nothing matches"));
-    write(&place, "two/keys/master", "made anew");
+    write(&place, "two/keys/master", "replacement");
     let second = place.run("protect URL two/ -- true");
     place.follow(second.fails(0, &["replace what is stored", "keys/master"]), "restore").ok();
     assert_eq!(read(&place, "earlier/keys/master").unwrap(), "real");

@@ -16,6 +16,8 @@ const POLL_SECONDS = 2;
 const GRACE_MS = 2000;
 /** How long a stopping worker waits for the server after its last handler has ended. */
 const STOP_MS = 5000;
+/** Longer than a poll, and short enough for a stopping worker to release a hung receive's jobs through another node. */
+const RECEIVE_FAILOVER_MS_MAX = 3000;
 /** If the server does not say for how long a job runs alone, it does so for one lease, within these bounds. */
 const ALONE_SECONDS_MIN = 5;
 const ALONE_SECONDS_MAX = 60;
@@ -382,7 +384,7 @@ export class QueueWorker {
     const idPrefix = this.#receiveIdPrefix + (isShared ? "shared/" : "");
     // A node may hang after the leases have begun. Another must return them, and extend them, before they end.
     const requestedAt = performance.now();
-    const failoverMs = 1000 * (waitSeconds + leaseSeconds / 3);
+    const failoverMs = Math.min(1000 * (waitSeconds + leaseSeconds / 3), RECEIVE_FAILOVER_MS_MAX);
     // A stop must release those too, or they lose an attempt without having run.
     const { messages, withheld, runAlone, aloneSeconds } = await receive(this.transport, request, { ...retries, failoverMs, recovers: true }, idPrefix);
     const mayStart = !this.isPaused();

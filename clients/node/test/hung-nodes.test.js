@@ -10,10 +10,11 @@ import { Queue } from "highwater-db";
 
 const { TEST_TOKEN: token, HIGHWATER_URL } = process.env;
 const LEASE_SECONDS = 3;
+const FOREVER = new Promise(() => {});
 
-/** A node that rejects its first `rejections` requests, and counts those that arrive while it `hangs`. It forwards the path `hangsAfter`, but never responds. */
+/** A node that rejects its first `rejections` requests, and counts those that arrive while it `hangs`. It awaits `beforeResponse` once the server has responded. */
 async function startNode(context, rejections = 0) {
-  const node = { hangs: false, unanswered: 0, rejections };
+  const node = { hangs: false, unanswered: 0, rejections, beforeResponse() {} };
   const server = createServer((incoming, response) => {
     if (node.hangs) {
       node.unanswered += 1;
@@ -22,7 +23,11 @@ async function startNode(context, rejections = 0) {
       response.writeHead(503).end(JSON.stringify({ code: "no_primary", requestId: "1", detail: "an election" }));
     } else {
       const { method, headers } = incoming;
-      const respond = (reply) => (incoming.url === node.hangsAfter ? reply.resume() : reply.pipe(response.writeHead(reply.statusCode, reply.headers)));
+      const respond = async (reply) => {
+        const body = Buffer.concat(await reply.toArray());
+        await node.beforeResponse(incoming.url);
+        response.writeHead(reply.statusCode, reply.headers).end(body);
+      };
       incoming.pipe(request(HIGHWATER_URL + incoming.url, { method, headers }, respond));
     }
   });
@@ -70,7 +75,10 @@ test("a job that was leased through a hung node keeps its lease", async (context
   await direct.create({ leaseSeconds: 6 });
   await direct.send("job");
   const node = await startNode(context);
-  node.hangsAfter = `/v1/queues/${name}/receive`;
+  node.beforeResponse = (path) => path.endsWith("/receive") && FOREVER;
+  const other = await startNode(context);
+  // An extension that counts from this response would come too late.
+  other.beforeResponse = (path) => path.endsWith("/receive") && setTimeout(1000);
   const stop = new AbortController();
   const seen = [];
   const handle = async ({ attempts }) => {
@@ -78,18 +86,24 @@ test("a job that was leased through a hung node keeps its lease", async (context
     seen.push([attempts, (await direct.receive({ waitSeconds: 3 })).length]);
     stop.abort();
   };
-  await new Queue(name, { token, url: node.url, nodes: [HIGHWATER_URL] }).work(handle, { signal: stop.signal, onError() {} });
+  await new Queue(name, { token, url: node.url, nodes: [other.url] }).work(handle, { signal: stop.signal, onError() {} });
   assert.deepEqual(seen, [[1, 0]]);
 });
 
 test("a stop releases a job that was leased through a hung node", async (context) => {
   const name = randomUUID();
   const direct = new Queue(name, { token });
-  await direct.create({ leaseSeconds: 9 });
+  // A third of this lease is longer than a stop waits.
+  await direct.create({ leaseSeconds: 30 });
   await direct.send("job");
   const node = await startNode(context);
-  node.hangsAfter = `/v1/queues/${name}/receive`;
-  await new Queue(name, { token, url: node.url, nodes: [HIGHWATER_URL] }).work(() => {}, { signal: AbortSignal.timeout(2000), onError() {} });
+  const stop = new AbortController();
+  node.beforeResponse = (path) => {
+    if (!path.endsWith("/receive")) return;
+    stop.abort();
+    return FOREVER;
+  };
+  await new Queue(name, { token, url: node.url, nodes: [HIGHWATER_URL] }).work(() => {}, { signal: stop.signal, onError() {} });
   assert.deepEqual((await direct.receive({ waitSeconds: 0 })).map(({ attempts }) => attempts), [1]);
 });
 

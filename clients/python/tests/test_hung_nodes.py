@@ -2,6 +2,7 @@
 
 import json
 import threading
+import time
 
 from fixture import SERVER, TOKEN, Case
 from highwater_db import Message, Queue
@@ -58,7 +59,7 @@ class HungNodes(Case):
         self.work_once(follower.url, [primary.url, SERVER], follower, 5.5, lease_seconds=5)
 
     def test_job_that_was_leased_through_a_hung_node_keeps_its_lease(self) -> None:
-        node, resumed, stop = self.proxy(), threading.Event(), threading.Event()
+        node, other, resumed, stop = self.proxy(), self.proxy(), threading.Event(), threading.Event()
         self.addCleanup(resumed.set)
         direct = self.enterContext(Queue(self.name, token=TOKEN))
         direct.create(lease_seconds=6)
@@ -70,20 +71,27 @@ class HungNodes(Case):
                 resumed.wait()
             return response
 
+        def delay_job(response: bytes) -> bytes:
+            # An extension that counts from this response would come too late.
+            if b'"job"' in response:
+                time.sleep(1)
+            return response
+
         def handle(message: Message) -> None:
             # The lease of the first receive would end meanwhile.
             seen.append((message.attempts, len(direct.receive(wait_seconds=3))))
             stop.set()
 
-        node.rewrite = hold_job
-        self.enterContext(Queue(self.name, node.url, token=TOKEN, nodes=[SERVER])).work(handle, stop=stop)
+        node.rewrite, other.rewrite = hold_job, delay_job
+        self.enterContext(Queue(self.name, node.url, token=TOKEN, nodes=[other.url])).work(handle, stop=stop)
         self.assertEqual(seen, [(1, 0)])
 
     def test_stop_releases_a_job_that_was_leased_through_a_hung_node(self) -> None:
         node, resumed, stop = self.proxy(), threading.Event(), threading.Event()
         self.addCleanup(resumed.set)
         direct = self.enterContext(Queue(self.name, token=TOKEN))
-        direct.create(lease_seconds=9)
+        # A third of this lease is longer than a stop waits.
+        direct.create(lease_seconds=30)
         direct.send("job")
 
         def stop_and_hang(response: bytes) -> bytes:

@@ -33,6 +33,8 @@ _OUTBOX_POLL_SECONDS = 0.05
 _GRACE_SECONDS = 2
 # How long a stopping worker waits for the server after its last handler has ended.
 _STOP_SECONDS = 5
+# Longer than a poll, and short enough for a stopping worker to release a hung receive's jobs through another node.
+_RECEIVE_FAILOVER_SECONDS_MAX = 3
 _TICK_SECONDS = 0.1
 # After the process has stalled this long, an extension gets as long before its lease counts as lost.
 _STALL_SECONDS = 0.5
@@ -307,7 +309,7 @@ class Worker:
         id_prefix = self._receive_id_prefix + ("shared/" if is_shared else "")
         body = receive_request(count, wait, lease, self.options.groups, id_prefix)
         # A node may hang after the leases have begun. Another must return them, and extend them, before they end.
-        requested_at, timeout = time.monotonic(), wait + lease / 3
+        requested_at, timeout = time.monotonic(), min(wait + lease / 3, _RECEIVE_FAILOVER_SECONDS_MAX)
         # A stop must release those too, or they lose an attempt without having run.
         response = complete(
             self._transport.request("POST", "/receive", body, give_up=self.stopping, failover=timeout, recover=True)

@@ -140,18 +140,9 @@ fn run_in_child(xtask: &Path, step: &Step, gate_started: Instant) -> Result<()> 
         .context("cannot start nice")?;
     let (sender, errors) = mpsc::channel();
     std::thread::spawn(move || {
-        let mut error = Vec::new();
-        for line in BufReader::new(output).split(b'\n').map_while(Result::ok) {
-            let line = String::from_utf8_lossy(&line).into_owned();
-            println!("[{name}] {line}");
-            // `main` prints its error last.
-            if let Some(first) = line.strip_prefix(ERROR_PREFIX) {
-                error = vec![first.to_owned()];
-            } else if (1..ERROR_LINES_MAX).contains(&error.len()) {
-                error.push(line);
-            }
-        }
-        drop(sender.send(error.join("\n   ")));
+        let lines = BufReader::new(output).split(b'\n').map_while(Result::ok);
+        let lines = lines.map(|line| String::from_utf8_lossy(&line).into_owned());
+        drop(sender.send(error_lines(lines.inspect(|line| println!("[{name}] {line}"))).join("\n   ")));
     });
     let status = child.wait()?;
     // A process that the step left running keeps the pipe open, and must not block CI.
@@ -161,6 +152,26 @@ fn run_in_child(xtask: &Path, step: &Step, gate_started: Instant) -> Result<()> 
     println!("== {name} {verdict} in {seconds} s, {total_seconds} s after the start");
     ensure!(status.success(), "{}", if error.is_empty() { status.to_string() } else { error });
     Ok(())
+}
+
+/// What the final report repeats of a step's output: its error, and the failures that Python's `unittest` lists.
+fn error_lines(output: impl Iterator<Item = String>) -> Vec<String> {
+    let (mut error, mut failures, mut in_failures) = (Vec::new(), Vec::new(), false);
+    for line in output {
+        // `main` prints its error last.
+        if let Some(first) = line.strip_prefix(ERROR_PREFIX) {
+            error = vec![first.to_owned()];
+        } else if !error.is_empty() {
+            error.push(line);
+        } else {
+            // `unittest` prints to standard error, which a command's error does not include.
+            in_failures |= line.starts_with("FAIL: ") || line.starts_with("ERROR: ");
+            in_failures &= !line.starts_with("Ran ");
+            failures.extend(in_failures.then_some(line));
+        }
+    }
+    let mut error = error.into_iter();
+    error.next().into_iter().chain(failures).chain(error).take(ERROR_LINES_MAX).collect()
 }
 
 /// Applies the formatter and the lints' suggestions.
@@ -232,6 +243,17 @@ mod tests {
         for (variable, value) in BUILD_SETTINGS {
             assert!(script.contains(&format!("{variable}={value}")), "{variable}");
         }
+    }
+
+    #[test]
+    fn report_repeats_the_failures_of_unittest_before_other_output() {
+        let report = |output: &str| error_lines(output.lines().map(str::to_owned));
+        let failures = "ERROR: test_a (m.C.test_a)\nOSError\nFAIL: test_b (m.C.test_b)\nAssertionError: 1 != 2";
+        let output = format!("test_a ... ERROR\n{failures}\nRan 2 tests\nother suite\nxtask: python ended\nprinted\n");
+        assert_eq!(report(&output).join("\n"), format!("python ended\n{failures}\nprinted"));
+        assert_eq!(report(&(output.clone() + &"printed\n".repeat(100)))[..6], report(&output));
+        assert_eq!(report(&format!("{}{output}", "FAIL: test_c\n".repeat(100))).len(), ERROR_LINES_MAX);
+        assert_eq!(report("passed\nxtask: no Python\nCaused by"), ["no Python", "Caused by"]);
     }
 
     #[test]

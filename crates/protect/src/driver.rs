@@ -126,6 +126,11 @@ impl<F: Files, H: Host> Driver<F, H> {
                     Ok(None) => Input::Vanished,
                     // The program may free space itself, and a member rides out a full disk too.
                     Err(error) if error.kind() == Code::DiskFull => Input::Postponed(file.clone(), error),
+                    Err(error) if error.kind() == Code::BoundElsewhere => {
+                        log!("warning: {error}. Move it away or exclude it, or the next start may fail");
+                        tree.bound.insert(file.clone());
+                        Input::Vanished
+                    }
                     Err(error) => return Err(error),
                 };
                 tree.revisited.insert(file);

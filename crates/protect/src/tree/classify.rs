@@ -182,7 +182,12 @@ pub(super) fn may_exist(files: &impl Files, path: &Path) -> bool {
 
 /// Whether it has a stream, through capture or through the extension.
 pub(crate) fn has_stream(files: &impl Files, file: &Path) -> bool {
-    ["-capture/mirror-highwater/meta", "-highwater/meta"].iter().any(|meta| may_exist(files, &with_suffix(file, meta)))
+    may_exist(files, &with_suffix(file, "-capture/mirror-highwater/meta")) || is_bound(files, file)
+}
+
+/// Whether it has a stream through the extension.
+pub(super) fn is_bound(files: &impl Files, file: &Path) -> bool {
+    may_exist(files, &with_suffix(file, "-highwater/meta"))
 }
 
 /// Whether `file` is a new database whose capture folder cannot be created.

@@ -35,6 +35,8 @@ pub(crate) struct Tree<F> {
     excluded: Exclusions,
     /// The files and folders whose streams belong to other applications.
     pub foreign: BTreeSet<PathBuf>,
+    /// The new databases that the extension replicates. Each is a gap for as long as it has its binding.
+    pub bound: BTreeSet<PathBuf>,
     /// The paths that are gaps, or can become one without an event.
     doubtful: BTreeMap<PathBuf, Uncovered>,
     /// The paths that the next examination includes without an event.
@@ -63,6 +65,7 @@ impl<F: Files> Tree<F> {
             root,
             excluded: excluded.clone(),
             foreign: BTreeSet::new(),
+            bound: BTreeSet::new(),
             doubtful: BTreeMap::new(),
             revisited: BTreeSet::new(),
             freed: BTreeSet::new(),
@@ -217,6 +220,9 @@ impl<F: Files> Tree<F> {
 
     /// Reports what a walk of `walked` found uncovered, and returns the databases to capture.
     pub fn account(&mut self, walked: &BTreeSet<PathBuf>, mut found: Found) -> BTreeSet<PathBuf> {
+        self.bound.retain(|file| classify::is_bound(&self.files, file));
+        let bound = found.databases.extract_if(.., |file| self.bound.contains(file));
+        found.uncovered.extend(bound.map(|file| (file, Uncovered::NoStream)));
         let (foreign, own): (BTreeSet<_>, _) = found.databases.into_iter().partition(|file| self.is_foreign(file));
         found.uncovered.extend(foreign.into_iter().map(|file| (file, Uncovered::OtherOwner)));
         self.warn_of_plain_files(&found.uncovered);

@@ -14,14 +14,11 @@ use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
 use highwater_protect::files::{PathKind, Selector};
-use highwater_protect::inventory::rejects_bound_file;
-use highwater_protect::record;
-use highwater_sqlite::capture::{DirectoryStream, Options};
+use highwater_sqlite::capture::DirectoryStream;
 use highwater_sqlite::restore::RestoreMode;
 use percent_encoding::percent_decode_str;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]
@@ -82,7 +79,11 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
                 let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
                 return database::restore(url, &absolute(&file.join(name))?, mode, connect_options(nodes), json);
             }
-            Ok(below) if below.is_database => {}
+            Ok(below) if below.is_database => eprintln!(
+                "highwater: warning: there is no folder {}, so the database becomes a file of that name. To restore \
+                 into a folder, create it first",
+                file.display()
+            ),
             Ok(below) => match selection::split(url, nodes) {
                 Some((above, path)) => return restore_inside(arguments, above, path, nodes),
                 None => drop(whole::check(url, &below.members(), nodes)?),
@@ -90,9 +91,8 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         }
     }
     // A bound file is for the extension, which cannot use a bucket.
-    let is_plain = detached || commit.is_some() || at.is_some() || !holder::of(url, nodes).has_server();
     let latest =
-        if is_plain || is_under_protect(url, file, nodes) { RestoreMode::Detached } else { RestoreMode::Bound };
+        if detached || !holder::of(url, nodes).has_server() { RestoreMode::Detached } else { RestoreMode::Bound };
     let mode = commit.map_or(at.map_or(latest, RestoreMode::At), RestoreMode::Commit);
     let Err(error) = database::restore(url, &absolute(file)?, mode, connect_options(nodes), json) else {
         return Ok(());
@@ -125,14 +125,6 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         Some((above, path)) if commit.is_none() => restore_inside(arguments, above, path, nodes),
         _ => Err(explain_key(error, url)),
     }
-}
-
-/// Whether the target is in a protected directory, where a file for the extension would stop the program.
-fn is_under_protect(url: &str, file: &Path, nodes: Option<&Nodes>) -> bool {
-    // The restore itself reports an outage.
-    let (url, once) = (url.trim_end_matches('/'), Options { timeout: Duration::ZERO, ..files::options(nodes) });
-    let record = record::directory_of(url, &once).and_then(|(directory, _)| record::read(directory, &once).ok());
-    absolute(file).is_ok_and(|file| rejects_bound_file(&file, url, &record.unwrap_or_default().members))
 }
 
 /// The files of an encrypted directory cannot be seen without its key.

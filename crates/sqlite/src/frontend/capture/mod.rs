@@ -34,6 +34,7 @@ mod source;
 mod start;
 mod status;
 mod stream_end;
+mod unused_binding;
 mod writer;
 
 pub use crate::formats::first_page::has_later_format;

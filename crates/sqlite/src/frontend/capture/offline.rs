@@ -14,6 +14,7 @@ use super::recovery;
 use super::start::copying;
 use super::start::install::{self, Replacement};
 use super::start::reconcile::{self, Plan};
+use super::unused_binding;
 use crate::formats::first_page::has_other_page_size;
 use crate::formats::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use crate::formats::layout::captured_by;
@@ -177,6 +178,10 @@ fn move_binding(context: &Context, from: &Layout, to: &Layout) -> Result<()> {
 /// Makes a bound database a captured one. The caller holds the capture lock.
 pub(super) fn move_from_extension(context: &Context, url: &str) -> Result<()> {
     let Context { disk, source, mirror, .. } = context;
+    // A copy of its own stream keeps its binding, which shows the commit that it holds.
+    if unused_binding::url(context).is_some() && (require_url(context, source, url).is_err() || context.has_mirror()?) {
+        unused_binding::remove(context)?;
+    }
     if !disk.exists(&source.meta)? {
         return Ok(());
     }

@@ -18,6 +18,7 @@ use crate::frontend::capture::options::Retention;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Setup;
 use crate::frontend::capture::start::Started;
+use crate::frontend::capture::unused_binding;
 use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
 use crate::remote::replicator::threads::Pool;
@@ -101,6 +102,10 @@ impl Capture {
 
     /// Returns the folder's lock.
     fn prepare_new_folder(context: &Context, url: &str) -> Result<Arc<dyn File>> {
+        unused_binding::remove(context)?;
+        if context.source.meta.exists() {
+            return Err(context.error(Code::BoundElsewhere, "is in use by the extension or by `db follow`"));
+        }
         succession::discard_hard_links(context)?;
         succession::resume(context);
         let has_come_with_file = succession::take_folder(context);
@@ -111,7 +116,7 @@ impl Capture {
             || bound_to(&*context.disk, &context.mirror.database).is_ok_and(|it| it.is_some_and(|it| it.url == url));
         let is_left_over = || awaits_end || predecessor.is_some() || !is_bound_here();
         let may_discard = context.root().is_some() && is_left_over() && !context.is_running();
-        if (context.has_mirror()? && !may_discard) || context.source.meta.exists() {
+        if context.has_mirror()? && !may_discard {
             let text =
                 "has appeared beside the files of a replicated database. The next start compares it with its stream";
             return Err(context.error(Code::FileReplaced, text));

@@ -221,23 +221,6 @@ pub fn was_excluded(root: &Path, name: &Path) -> bool {
     Remembered::exclusions(root).is_some_and(|excluded| excluded.matches(root, name))
 }
 
-/// Whether `protect` would stop, or refuse to start, if the absolute path `file` were bound to `url`. Without `--files`,
-/// only the records of its databases show a protected directory, so `members` are names to try in each folder above.
-#[must_use]
-pub fn rejects_bound_file(file: &Path, url: &str, members: &BTreeSet<String>) -> bool {
-    let rejects = |root: &Path| {
-        let name = file.strip_prefix(root).ok()?;
-        let databases = Vec::from_iter(members.iter().map(|member| root.join(member)));
-        let of_databases = || protected_roots(databases.iter()).remove(root).map(|record| record.excluded);
-        let excluded = Remembered::exclusions(root).or_else(of_databases)?;
-        let is_live = Status::of(root).is_some_and(|it| it.running) || databases.iter().any(|it| is_running(it));
-        // A start takes such a file over from the extension.
-        let has_own_stream = url.ends_with(&stream_url("", name.to_str()?));
-        Some(!excluded.matches(root, name) && (is_live || !has_own_stream))
-    };
-    file.ancestors().skip(1).find_map(rejects).unwrap_or(false)
-}
-
 /// The stream of the mirror beside `file`.
 pub(crate) fn bound_url(file: &Path) -> Option<String> {
     Some(bound_to(&OsDisk::default(), &capture::mirror_of(file)?).ok()??.url)
@@ -322,6 +305,15 @@ mod tests {
         let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
         let is_excluded = |path: &str| record.excluded.matches("/volume".as_ref(), path.as_ref());
         assert_eq!(["new.db", "app.db"].map(is_excluded), [true, false]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_an_earlier_negation_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-earlier-negations.json"));
+        let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
+        let is_excluded = |path: &str| record.excluded.matches("/volume".as_ref(), path.as_ref());
+        assert_eq!(["a.txt", "a.db", "b.db"].map(is_excluded), [true, false, true]);
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -34,7 +34,7 @@ pub(super) fn decide(
     if wanted.is_empty() {
         return Ok(exclusions);
     }
-    exclusions.read_negations(&config.path);
+    exclusions.read_negations(&wanted, &config.path);
     let stored = find_stored(config, catalog, &exclusions, &wanted, contact)?;
     for (reading, pattern) in wanted {
         if let Some(kept) = stored.spared_by(&reading, &pattern, &exclusions, &config.path) {
@@ -47,20 +47,14 @@ pub(super) fn decide(
 /// Each with its pattern.
 fn wanted_readings(patterns: &[String], directory: &Path) -> BTreeMap<String, String> {
     let mut wanted = BTreeMap::new();
-    for pattern in patterns {
-        warn_of_mistakes(pattern, patterns, directory);
-        for reading in readings::of(pattern, directory) {
-            if readings::is_root(&reading) {
-                log!(
-                    "warning: {} is read from inside {}, and does not leave out that whole directory. To exclude a path \
-                     in it, use --exclude /PATH",
-                    flag(pattern),
-                    directory.display()
-                );
-            } else {
-                wanted.insert(reading, pattern.clone());
-            }
+    for (index, pattern) in patterns.iter().enumerate() {
+        // The last use of a pattern decides which negations follow it.
+        if patterns[index + 1..].contains(pattern) {
+            continue;
         }
+        warn_of_mistakes(pattern, patterns, directory);
+        let further = readings::of(pattern, directory).into_iter().filter(|reading| !readings::is_root(reading));
+        wanted.extend(further.map(|reading| (reading, pattern.clone())));
     }
     wanted
 }
@@ -123,7 +117,7 @@ impl Known {
             let is_folder = |it: &Path| it != path || *kind == PathKind::Folder;
             for name in with_folders(path)
                 .chain(owner.as_deref())
-                .filter(|it| readings::matches(reading, it, is_folder) && !given.is_negated(it, is_folder(it)))
+                .filter(|it| readings::matches(reading, it, is_folder) && !given.is_negated(reading, it, is_folder(it)))
             {
                 // Nothing that is stored depends on what such a folder gets later, which may be a secret.
                 if name == path && *kind == PathKind::Folder && is_empty(path) {

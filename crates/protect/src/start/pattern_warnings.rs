@@ -13,20 +13,41 @@ const LITERAL_SIGNS: &str = ",;|$'\"";
 pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &Path) {
     warn_of_ambiguity(pattern, directory);
     warn_of_shell_syntax(pattern, directory);
-    if readings::of(pattern, directory).is_empty() {
+    let further = readings::of(pattern, directory);
+    if further.is_empty() {
         warn_of_ignored_slash(pattern, directory);
     }
-    if readings::of(pattern, directory).iter().all(|reading| reading.starts_with("*/") || reading.starts_with("**/*/"))
-    {
+    if further.iter().all(|reading| reading.starts_with("*/") || reading.starts_with("**/*/")) {
         warn_of_leading_star(pattern, patterns, directory);
+    }
+    if further.iter().any(|reading| readings::is_root(reading)) {
+        warn_of_root(pattern, directory);
     }
     if pattern.starts_with('!') {
         log!(
             "warning: {} brings no path back from a plain pattern, or from a folder that is left out. Instead, what it names \
-             is uploaded if only ** or the directory's own path would leave it out",
+             is uploaded if only ** or the directory's own path in an earlier pattern would leave it out",
             flag(pattern)
         );
     }
+}
+
+/// No reading matches the whole directory, but the plain pattern still matches inside it.
+fn warn_of_root(pattern: &str, directory: &Path) {
+    let names = Vec::from_iter(pattern.trim_start_matches("./").trim_matches('/').split('/'));
+    let effect = match names[..] {
+        // It does match everything, which has a warning of its own.
+        [only] if readings::is_any_name(only) => return,
+        _ if names.iter().all(|name| readings::is_any_name(name)) => {
+            format!("It leaves out every path of {} or more names, also a database", names.len())
+        }
+        _ => "To exclude a path in it, use --exclude /PATH".to_owned(),
+    };
+    log!(
+        "warning: {} is read from inside {}, and does not leave out that whole directory. {effect}",
+        flag(pattern),
+        directory.display()
+    );
 }
 
 /// A command that was typed again, or copied from a message, easily lacks a flag.

@@ -24,6 +24,9 @@ pub(crate) struct Exclusions {
     /// typed, so they are not derived again.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub negations: BTreeMap<String, BTreeSet<String>>,
+    /// For each reading whose pattern follows some of those, how many. As in `.gitignore`, they do not affect it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub earlier_negations: BTreeMap<String, usize>,
 }
 
 impl Exclusions {
@@ -31,10 +34,16 @@ impl Exclusions {
         Self { plain: patterns.to_vec(), ..Self::default() }
     }
 
-    /// `directory` is the path on the command line.
-    pub fn read_negations(&mut self, directory: &Path) {
+    /// `wanted` has the pattern of each reading, and `directory` is the path on the command line.
+    pub fn read_negations(&mut self, wanted: &BTreeMap<String, String>, directory: &Path) {
         let read = |negation: &str| (negation.to_owned(), readings::of(negation, directory));
         self.negations = self.negated().map(read).filter(|(_, further)| !further.is_empty()).collect();
+        let count_before = |pattern: &String| {
+            let earlier = &self.plain[..self.plain.iter().rposition(|it| it == pattern).unwrap_or(0)];
+            earlier.iter().filter(|it| it.starts_with('!')).count()
+        };
+        let counts = wanted.iter().map(|(reading, pattern)| (reading.clone(), count_before(pattern)));
+        self.earlier_negations = counts.filter(|(_, count)| *count > 0).collect();
     }
 
     fn negated(&self) -> impl Iterator<Item = &str> {
@@ -51,10 +60,11 @@ impl Exclusions {
             is_kept(kept, path) || (path == relative && is_alone())
         };
         let is_read = |path| {
-            self.readings
-                .iter()
-                .any(|(reading, kept)| readings::matches(reading, path, is_folder) && !is_spared(kept, path))
-                && !self.is_negated(path, is_folder(path))
+            self.readings.iter().any(|(reading, kept)| {
+                readings::matches(reading, path, is_folder)
+                    && !is_spared(kept, path)
+                    && !self.is_negated(reading, path, is_folder(path))
+            })
         };
         is_excluded(&self.plain, relative) || with_folders(relative).any(is_read)
     }
@@ -75,11 +85,11 @@ impl Exclusions {
         })
     }
 
-    /// Whether a pattern that begins with `!` names this path, as in `.gitignore`. No reading may leave out what the
-    /// user means to keep.
-    pub fn is_negated(&self, path: &Path, is_folder: bool) -> bool {
+    /// Whether a later pattern that begins with `!` names this path, as in `.gitignore`. No reading may leave out what
+    /// the user means to keep.
+    pub fn is_negated(&self, reading: &str, path: &Path, is_folder: bool) -> bool {
         let text = path.to_string_lossy();
-        self.negated().any(|negation| {
+        self.negated().skip(self.earlier_negations.get(reading).copied().unwrap_or(0)).any(|negation| {
             let names = |path: &Path| {
                 let mut further = self.negations.get(negation).into_iter().flatten();
                 (matches(negation, path) && (is_folder || !negation.ends_with('/')))
@@ -143,8 +153,8 @@ mod tests {
     fn a_negation_keeps_only_what_it_names() {
         let keeps = |negation: &str, path: &str| {
             let mut exclusions = Exclusions::plain(&[negation.into()]);
-            exclusions.read_negations("/srv/data".as_ref());
-            exclusions.is_negated(path.as_ref(), false)
+            exclusions.read_negations(&BTreeMap::new(), "/srv/data".as_ref());
+            exclusions.is_negated("**", path.as_ref(), false)
         };
         for negation in ["!a.db", "!x/a.db", "!/x/*", "!x/**", "!**/a.db", "!data/x/a.db", "!/srv/data/x/a.db"] {
             assert!(keeps(negation, "x/a.db") && keeps(negation, "x/a.db-wal"), "{negation}");

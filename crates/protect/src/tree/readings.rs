@@ -2,7 +2,7 @@
 //!
 //! Each reading is a pattern for whole paths from the root. With a final slash, it matches only folders.
 
-use super::glob::{ANY_FOLDERS, WILDCARDS, path_matches};
+use super::glob::{ANY_FOLDERS, WILDCARDS, escape, path_matches};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,42 @@ pub(crate) fn of(pattern: &str, directory: &Path) -> BTreeSet<String> {
         let in_home = prefix.strip_prefix("~").ok().and_then(|rest| Some(std::env::home_dir()?.join(rest)));
         absolute_paths(&Path::new(".").join(in_home.as_deref().unwrap_or(prefix)))
     };
-    read(pattern, &absolute_paths(directory), resolve)
+    let mut readings = read(pattern, &absolute_paths(directory), resolve);
+    readings.extend(working_folder(directory).and_then(|folder| from_inside(pattern, &folder)));
+    readings
+}
+
+/// The working directory as a path from `directory`, if it lies below that.
+fn working_folder(directory: &Path) -> Option<String> {
+    let working = std::env::current_dir().ok()?;
+    let folder = working.strip_prefix(directory.canonicalize().ok()?).ok()?.to_str()?;
+    (!folder.is_empty()).then(|| escape(folder))
+}
+
+/// What the shell means by a relative pattern in `folder`, unless another reading matches that at any depth.
+fn from_inside(pattern: &str, folder: &str) -> Option<String> {
+    let typed = without_open_end(segments_of(pattern));
+    if pattern.starts_with(['/', '~', '!']) || typed.len() < 2 || typed[0] == ANY_FOLDERS {
+        return None;
+    }
+    let direct = without_detours(&Vec::from_iter(folder.split('/').chain(typed)));
+    direct.first().is_some_and(|first| *first != "..").then(|| direct.join("/") + final_slash(pattern))
+}
+
+fn segments_of(pattern: &str) -> Vec<&str> {
+    pattern.split('/').filter(|segment| !["", "."].contains(segment)).collect()
+}
+
+/// Whatever is in a matching folder matches too, and `cache/**` must not match `cache` itself.
+fn without_open_end(mut segments: Vec<&str>) -> Vec<&str> {
+    if let Some(last @ &mut ANY_FOLDERS) = segments.last_mut() {
+        *last = "*";
+    }
+    segments
+}
+
+fn final_slash(pattern: &str) -> &'static str {
+    if pattern.ends_with('/') { "/" } else { "" }
 }
 
 /// As it was typed, and without links.
@@ -21,18 +56,15 @@ fn absolute_paths(path: &Path) -> Vec<PathBuf> {
 }
 
 fn read(pattern: &str, roots: &[PathBuf], resolve: impl Fn(&Path) -> Vec<PathBuf>) -> BTreeSet<String> {
-    let mut segments = Vec::from_iter(pattern.split('/').filter(|segment| !["", "."].contains(segment)));
-    let is_untidy = without_detours(&segments).join("/") != pattern.trim_start_matches("./").trim_matches('/');
-    // Whatever is in a matching folder matches too, and `cache/**` must not match `cache` itself.
-    if let Some(last @ &mut ANY_FOLDERS) = segments.last_mut() {
-        *last = "*";
-    }
+    let typed = segments_of(pattern);
+    let is_untidy = without_detours(&typed).join("/") != pattern.trim_start_matches("./").trim_matches('/');
+    let segments = without_open_end(typed);
     let anchor = Path::new(if pattern.starts_with('/') { "/" } else { "" });
     let own_paths = (1..=segments.len()).filter(|count| names_root(anchor, &segments[..*count], roots, &resolve));
     // Two stars that reach the directory go on inside it.
     let starts = Vec::from_iter(own_paths.map(|count| count - usize::from(segments[count - 1] == ANY_FOLDERS)));
     let as_typed = (segments.contains(&ANY_FOLDERS) || (is_untidy && starts.is_empty())).then_some(0);
-    let slash = if pattern.ends_with('/') { "/" } else { "" };
+    let slash = final_slash(pattern);
     starts.into_iter().chain(as_typed).map(|start| without_detours(&segments[start..]).join("/") + slash).collect()
 }
 
@@ -62,9 +94,8 @@ fn names_root(anchor: &Path, prefix: &[&str], roots: &[PathBuf], resolve: impl F
     let bases = resolve(&anchor.join(literal.join("/")));
     // A `.gitignore` may be in any folder above the directory.
     let last_names = anchor.join(prefix.strip_prefix(&[ANY_FOLDERS]).unwrap_or(prefix).join("/"));
-    roots
-        .iter()
-        .any(|root| root.ends_with(&last_names) || bases.iter().any(|it| root.strip_prefix(it).is_ok_and(leads_there)))
+    let is_own_name = |root: &Path| root.ends_with(&last_names) && !prefix.contains(&"..");
+    roots.iter().any(|root| is_own_name(root) || bases.iter().any(|it| root.strip_prefix(it).is_ok_and(leads_there)))
 }
 
 pub(crate) fn is_any_name(segment: &str) -> bool {
@@ -132,6 +163,17 @@ mod tests {
             "other/data/.env",
         ] {
             assert!(readings(pattern).is_empty(), "{pattern}");
+        }
+    }
+
+    #[test]
+    fn a_relative_pattern_is_also_read_from_a_working_directory_inside() {
+        let read = |pattern| from_inside(pattern, "app/current");
+        assert_eq!(read("conf/.env").as_deref(), Some("app/current/conf/.env"));
+        assert_eq!(read("./cache/**").as_deref(), Some("app/current/cache/*"));
+        assert_eq!(read("../shared/*/").as_deref(), Some("app/shared/*/"));
+        for pattern in [".env", "./.env", "/conf/.env", "**/.env", "../..", "../../../.env", "!conf/.env"] {
+            assert_eq!(read(pattern), None, "{pattern}");
         }
     }
 

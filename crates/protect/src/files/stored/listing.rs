@@ -116,6 +116,13 @@ impl Stored {
                 if let Change::Put(name, _) | Change::Remove(name) = change {
                     before.insert(name.clone(), content(&replay.catalog, name));
                 }
+                if let Change::DeleteDatabase(name, time_ms) = change
+                    && only.matches(name.path())
+                    && cut.time_ms <= until_ms
+                    && !replay.catalog.deleted_databases.contains_key(name)
+                {
+                    versions.push_back(Version { path: name.to_string(), time_ms: *time_ms, bytes: None });
+                }
                 // A file that takes the place of a folder removes what that held.
                 if let Change::Put(name, entry) = change
                     && entry.content.kind() != Kind::Directory

@@ -445,6 +445,31 @@ fn a_negation_of_other_paths_cancels_no_exclusion() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_negation_does_not_cancel_a_later_pattern() {
+    let place = Place::new(Kind::Folder);
+    for name in ["secret.txt", "notes.txt", "notes.bak"] {
+        write(&place, &format!("data/{name}"), "tea");
+    }
+    let patterns = "--exclude '**/notes.*' --exclude '!*.txt' --exclude '**/secret.txt'";
+    place.run(&format!("protect --files URL data/ {patterns} -- true")).ok();
+    assert_eq!(listed(&place, "URL"), "notes.txt");
+    place.run("db verify data").ok();
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_pattern_may_begin_in_a_working_directory_below_the_protected_one() {
+    let place = Place::new(Kind::Folder);
+    for name in ["conf/.env", "app/v1/conf/.env", "app/shared/key", "shared/key"] {
+        write(&place, &format!("data/{name}"), "secret");
+    }
+    let mut command = place.command("protect --files URL ../.. --exclude conf/.env --exclude ../shared/key -- true");
+    assert!(command.current_dir(place.path("data/app/v1")).output().unwrap().status.success());
+    assert_eq!(listed(&place, "URL"), "app app/shared app/v1 app/v1/conf conf shared shared/key");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_patterns_of_a_run_without_files_are_remembered() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/.env", "secret");

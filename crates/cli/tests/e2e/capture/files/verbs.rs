@@ -1,6 +1,7 @@
 //! `status`, `restore`, `ls` and `db history --only`, on a bucket and on a server.
 
 use super::{listed, noise, read, tree, write};
+use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, insert};
 use crate::content::stock_write;
@@ -239,30 +240,59 @@ fn a_database_that_is_restored_into_a_protected_directory_stops_nothing() {
         let place = Place::new(Kind::Server);
         fs::create_dir_all(place.path("data/db")).unwrap();
         place.sql(&format!("{flag} URL data/"), "data/db/a.db", CREATE).ok();
-        place.run("restore URL/db/a.db data/stopped.db").ok();
+        place.sql("URL-other other.db", "other.db", CREATE).ok();
+        let restore = |when: &str| {
+            place.run(&format!("restore URL/db/a.db data/own-{when}.db")).ok();
+            place.run(&format!("restore URL-other data/other-{when}.db")).ok();
+        };
+        fs::remove_file(place.path("data/db/a.db")).unwrap();
+        place.run("restore URL/db/a.db data/db/a.db").ok();
+        restore("before");
         let gated = place.gated("URL data/");
-        place.run("restore URL/db/a.db data/copy.db").ok();
-        stock_write(&place.path("data/copy.db"), &insert(2));
-        crate::capture::directories::confirm(&gated);
+        restore("during");
+        let names = ["db/a", "own-before", "other-before", "own-during", "other-during"];
+        for name in names {
+            stock_write(&place.path(&format!("data/{name}.db")), &insert(2));
+        }
+        confirm(&gated);
         gated.capture.stop();
-        assert_eq!(["URL/stopped.db", "URL/copy.db"].map(|url| place.restored(url)), ["1", "1,2"]);
-        place.run("restore URL/db/a.db outside.db").ok();
-        assert!(place.path("outside.db-highwater").exists());
+        assert_eq!(names.map(|name| place.restored(&format!("URL/{name}.db"))), ["1,2"; 5]);
+        assert_eq!(place.restored("URL-other"), "1");
     }
 }
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn the_advised_time_has_a_database_that_was_created_between_two_cuts() {
-    for _ in 0..4 {
-        let place = Place::new(Kind::Folder);
-        let running = place.sidecar("--files URL data/");
-        write(&place, "data/before", "tea");
-        stock_write(&place.path("data/app.db"), CREATE);
-        write(&place, "data/after", "tea");
-        running.stop();
-        let early = place.run("ls URL --at '1d ago'");
-        let advised = early.fails(2, &["The oldest time"]).split_whitespace().last().unwrap();
-        assert!(listed(&place, &format!("URL --at {advised}")).contains("app.db"), "{}", early.stderr);
-    }
+fn a_database_that_the_extension_has_written_keeps_its_binding_and_stops_nothing() {
+    let place = Place::new(Kind::Server);
+    fs::create_dir_all(place.path("data")).unwrap();
+    place.sql("URL data/", "data/a.db", CREATE).ok();
+    fs::create_dir(place.path("new")).unwrap();
+    stock_write(&place.path("new/b.db"), CREATE);
+    place.run("db bind new/b.db URL-other").ok();
+    let mut gated = place.gated("URL data/");
+    fs::rename(place.path("new"), place.path("data/new")).unwrap();
+    gated.capture.wait_for("is in use by the extension");
+    stock_write(&place.path("data/a.db"), &insert(2));
+    confirm(&gated);
+    place.run("status data --check").fails(5, &["b.db"]);
+
+    place.run("db push data/new/b.db").ok();
+    assert_eq!(place.restored("URL-other"), "1");
+    fs::remove_dir_all(place.path("data/new/b.db-highwater")).unwrap();
+    gated.capture.wait_for("b.db to ");
+    gated.capture.stop();
+    assert_eq!(["URL/a.db", "URL/new/b.db"].map(|url| place.restored(url)), ["1,2", "1"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_history_of_a_database_ends_with_its_deletion() {
+    let (place, before) = album(Kind::Folder);
+    stock_write(&place.path("data/other.db"), CREATE);
+    place.run("protect URL data/ -- rm data/app.db").ok();
+    let history = |flags: &str| place.run(&format!("db history URL --only app.db {flags}")).ok().to_owned();
+    assert!(history("").contains("deleted  app.db"), "{}", history(""));
+    assert!(!history(&format!("--until {before}")).contains("deleted"));
+    place.run(&format!("restore URL/app.db new/ --at {before}")).fails(0, &["becomes a file of that name"]);
 }

@@ -23,7 +23,7 @@ const PAGES_VALID_FOR: usize = 92;
 pub(super) const WAL_SUFFIXES: [&str; 2] = ["-wal", "-shm"];
 pub(crate) const SQLITE_SUFFIXES: [&str; 3] = ["-wal", "-shm", "-journal"];
 pub(crate) const CAPTURE_SUFFIX: &str = "-capture";
-pub(super) const EXTENSION_SUFFIX: &str = "-highwater";
+pub(crate) const EXTENSION_SUFFIX: &str = "-highwater";
 pub(crate) const DIRECTORY_RECORD: &str = "directory.json";
 /// Highwater's own folder in a directory whose files are protected, and the file by which that is known.
 pub(crate) const PRIVATE_FOLDER: &str = ".highwater";

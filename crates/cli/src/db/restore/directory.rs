@@ -33,7 +33,11 @@ pub(super) fn restore(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let Selection { only, databases: mut selected, files: stored, at, lost, is_last_whole, uploads, doubt } = selection;
+    let Selection { only, databases: mut selected, files: mut stored, at, lost, is_last_whole, uploads, doubt } =
+        selection;
+    if let Some(stored) = &mut stored {
+        stored.keep_existing_folders(root, &only, &Vec::from_iter(selected.iter().map(|(name, _)| name.as_str())));
+    }
     let holder = holder::of(url, nodes);
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
     let restore_one = |name: &str, file: &Path, mode: RestoreMode| -> Result<u64> {

@@ -77,7 +77,7 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
                     .decode_utf8_lossy();
                 let name = Path::new(&*name).file_name().unwrap_or_default();
                 let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
-                return database::restore(url, &absolute(&file.join(name))?, mode, connect_options(nodes), json);
+                return restore_database(arguments, &file.join(name), mode, nodes);
             }
             Ok(below) if below.is_database => eprintln!(
                 "highwater: warning: there is no folder {}, so the database becomes a file of that name. To restore \
@@ -94,12 +94,7 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     let latest =
         if detached || !holder::of(url, nodes).has_server() { RestoreMode::Detached } else { RestoreMode::Bound };
     let mode = commit.map_or(at.map_or(latest, RestoreMode::At), RestoreMode::Commit);
-    let Err(error) = database::restore(url, &absolute(file)?, mode, connect_options(nodes), json) else {
-        return Ok(());
-    };
-    if captured::is_captured(file) {
-        directory::warn_of_live_target(url, file, at, url_of(file) == url.trim_end_matches('/'));
-    }
+    let Err(error) = restore_database(arguments, file, mode, nodes) else { return Ok(()) };
     if exit::is(&error, Status::Later) || exit::is_closed_output(&error) {
         return Err(error);
     }
@@ -125,6 +120,16 @@ fn restore_any(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         Some((above, path)) if commit.is_none() => restore_inside(arguments, above, path, nodes),
         _ => Err(explain_key(error, url)),
     }
+}
+
+fn restore_database(arguments: &Arguments, file: &Path, mode: RestoreMode, nodes: Option<&Nodes>) -> Result<()> {
+    let &Arguments { ref url, commit, at, json, .. } = arguments;
+    let restored = database::restore(url, &absolute(file)?, mode, connect_options(nodes), json);
+    // A start sets an earlier state aside.
+    if (restored.is_err() || commit.is_some() || at.is_some()) && captured::is_captured(file) {
+        directory::warn_of_live_target(url, file, at, url_of(file) == url.trim_end_matches('/'));
+    }
+    restored
 }
 
 /// The files of an encrypted directory cannot be seen without its key.

@@ -22,6 +22,8 @@ use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
 
+/// A new folder is private until it gets its attributes. The sticky bit lets a repeated restore tell it from the user's.
+pub(crate) const UNFINISHED_FOLDER_MODE: u32 = 0o1700;
 const SET_ID_BITS: u32 = 0o6000;
 const NANOSECONDS: i64 = 1_000_000_000;
 
@@ -137,7 +139,7 @@ impl<'a> Install<'a> {
             match path.symlink_metadata() {
                 Ok(found) if found.is_dir() => {}
                 Ok(_) => return Err(io::Error::other(format!("{folder} is not a folder"))),
-                Err(_) => fs::DirBuilder::new().mode(0o700).create(&path)?,
+                Err(_) => fs::DirBuilder::new().mode(UNFINISHED_FOLDER_MODE).create(&path)?,
             }
             checked.insert(folder);
         }

@@ -1,6 +1,7 @@
 //! A directory's stored files, for the commands that work on its URL.
 
 mod copying;
+mod existing_folders;
 mod listing;
 mod retention;
 mod rollback;
@@ -56,6 +57,8 @@ pub struct Stored {
     catalog: Catalog,
     /// Where later cuts begin. `None` for a past time.
     offset: Option<u64>,
+    /// The folders of a restore's target that keep their attributes.
+    kept_folders: BTreeSet<Name>,
 }
 
 /// What a catalog holds.
@@ -121,6 +124,10 @@ fn parse_all(names: &[&str]) -> BTreeSet<Name> {
 }
 
 impl Stored {
+    fn new(store: Store, options: &Options, catalog: Catalog, offset: Option<u64>) -> Self {
+        Self { store, options: options.clone(), catalog, offset, kept_folders: BTreeSet::new() }
+    }
+
     /// The latest state. `None` if the URL has no stream.
     pub fn open(url: &str, options: &Options) -> Result<Option<Self>, Error> {
         Self::through(CatalogStream::new(url, options)?, options)
@@ -130,7 +137,7 @@ impl Stored {
     pub fn through(stream: CatalogStream, options: &Options) -> Result<Option<Self>, Error> {
         let Some(store) = Store::find(stream)? else { return Ok(None) };
         let replay = store.load()?;
-        Ok(Some(Self { store, options: options.clone(), catalog: replay.catalog, offset: Some(replay.offset) }))
+        Ok(Some(Self::new(store, options, replay.catalog, Some(replay.offset))))
     }
 
     /// Like [`Self::open`], but gives what is left of a damaged catalog. Its reports say so.
@@ -144,11 +151,11 @@ impl Stored {
             }
             loaded => loaded.map(|replay| (replay.catalog, replay.offset))?,
         };
-        Ok(Some(Self { store: store.skipping_damage(), options: options.clone(), catalog, offset: Some(offset) }))
+        Ok(Some(Self::new(store.skipping_damage(), options, catalog, Some(offset))))
     }
 
     fn with_catalog(&self, catalog: Catalog) -> Self {
-        Self { store: self.store.clone(), options: self.options.clone(), catalog, offset: None }
+        Self::new(self.store.clone(), &self.options, catalog, None)
     }
 
     /// An earlier state, and the time to which its databases must be restored. `None` if no files were protected then.
@@ -226,8 +233,10 @@ impl Stored {
     }
 
     /// Writes the paths at and below `only` into `root`, after these `databases`. It replaces nothing.
-    pub fn restore(self, root: &Path, only: &Path, databases: &[&str]) -> Result<Report, Error> {
-        self.restore_selected(root, &Selector::Path(only.to_owned()), databases)
+    pub fn restore(mut self, root: &Path, only: &Path, databases: &[&str]) -> Result<Report, Error> {
+        let only = Selector::Path(only.to_owned());
+        self.keep_existing_folders(root, &only, databases);
+        self.restore_selected(root, &only, databases)
     }
 
     /// Like [`Self::restore`], for any selection.
@@ -262,16 +271,20 @@ impl Stored {
         let with_folders =
             BTreeSet::from_iter(self.catalog.entries.keys().filter(|it| is_wanted(it)).flat_map(Name::ancestors));
         for (stored, entry) in with_folders.iter().filter_map(|name| self.catalog.entries.get_key_value(name)) {
-            let Some(path) = only.destination(stored.path()).filter(|path| !path.as_os_str().is_empty()) else {
+            let Some(path) = only.destination(stored.path()) else { continue };
+            if path.as_os_str().is_empty() {
+                if entry.content.kind() == Kind::Directory && !self.kept_folders.contains(&Name::root()) {
+                    missing.push((Name::root(), entry));
+                }
                 continue;
-            };
+            }
             let reserved = || Error::Usage(format!("{} is a name of Highwater's own; choose another", path.display()));
             let name = &Name::parse(path.as_os_str().as_encoded_bytes()).ok_or_else(reserved)?;
             match disk.stat(name) {
                 Ok(Some(stat)) if !disk.holds(name, &stat, &entry.content).unwrap_or(false) => {
                     report.problems.insert(name.to_string(), "it exists with other contents, and stays".to_owned());
                 }
-                Ok(Some(stat)) if stat.kind != Kind::Directory || !is_wanted(stored) => {}
+                Ok(Some(stat)) if stat.kind != Kind::Directory || self.kept_folders.contains(name) => {}
                 _ => missing.push((name.clone(), entry)),
             }
         }

@@ -7,7 +7,8 @@ use crate::capture::site::{CREATE, insert};
 use crate::content::stock_write;
 use highwater_base::{Clock as _, rfc3339};
 use serde_json::json;
-use std::fs;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::sync::atomic::Ordering::SeqCst;
 
 /// Also returns a time before `media/a.txt` was changed, `media/b.jpg` deleted and the database enlarged.
@@ -295,4 +296,52 @@ fn the_history_of_a_database_ends_with_its_deletion() {
     assert!(history("").contains("deleted  app.db"), "{}", history(""));
     assert!(!history(&format!("--until {before}")).contains("deleted"));
     place.run(&format!("restore URL/app.db new/ --at {before}")).fails(0, &["becomes a file of that name"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_restore_sets_the_mode_only_of_folders_that_are_not_in_use() {
+    let place = Place::new(Kind::Folder);
+    let mode = |name: &str| fs::metadata(place.path(name)).unwrap().permissions().mode() & 0o7777;
+    let set_mode = |name: &str, mode| fs::set_permissions(place.path(name), Permissions::from_mode(mode)).unwrap();
+    let folders = ["media", "keys", "tenant"];
+    for folder in folders {
+        write(&place, &format!("data/{folder}/a"), "tea");
+        set_mode(&format!("data/{folder}"), 0o750);
+    }
+    place.sql("--files URL data/", "data/tenant/app.db", CREATE).ok();
+
+    fs::remove_file(place.path("data/media/a")).unwrap();
+    set_mode("data/media", 0o777);
+    set_mode("data/keys", 0o700);
+    for folder in ["media", "keys"] {
+        place.run(&format!("restore URL data/ --only {folder}")).ok();
+    }
+    assert_eq!(read(&place, "data/media/a").unwrap(), "tea");
+    assert_eq!(["data/media", "data/keys"].map(mode), [0o777, 0o700]);
+
+    write(&place, "used/media/b", "cake");
+    set_mode("used/media", 0o777);
+    fs::create_dir(place.path("used/keys")).unwrap();
+    place.run("restore URL used/").ok();
+    assert_eq!(folders.map(|folder| mode(&format!("used/{folder}"))), [0o777, 0o750, 0o750]);
+
+    // As an interrupted restore leaves it.
+    set_mode("used/media", 0o1700);
+    place.run("restore URL used/ --only media").ok();
+    place.run("restore URL/keys new/").ok();
+    assert_eq!(["used/media", "new"].map(mode), [0o750; 2]);
+    set_mode("new", 0o755);
+    place.run("restore URL/keys new/").ok();
+    assert_eq!(mode("new"), 0o755);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_earlier_database_in_its_protected_place_gets_a_warning() {
+    let (place, before) = album(Kind::Folder);
+    for command in ["URL/app.db data/app.db", "URL/app.db data/", "URL data/ --only app.db"] {
+        fs::remove_file(place.path("data/app.db")).unwrap();
+        place.run(&format!("restore {command} --at {before}")).fails(0, &["db rollback"]);
+    }
 }

@@ -82,6 +82,9 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     if is_directory {
         lost = whole::check(from, &list::below(from, Some(nodes.clone()))?.members(), Some(&nodes))?;
     }
+    if earlier_copies.is_none() && !may_be_in_use {
+        warn_of_earlier_move(from, catalogs.iter().chain(&moves).next())?;
+    }
     if !arguments.yes {
         eprintln!(
             "This closes {from} for good. Its application confirms no write until you start it with the new URL."
@@ -151,6 +154,17 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
          start, and nothing was rolled back since its stop, it can keep them and add --adopt once, which replaces the \
          moved database with its file. Each old stream keeps its history until `highwater db delete`"
     );
+    Ok(())
+}
+
+/// `first` is the stream that a move closes first. A repeated command is the usual cause.
+fn warn_of_earlier_move(from: &str, first: Option<&Move<'_>>) -> Result<()> {
+    if first.map(Move::is_closed).transpose()? == Some(true) {
+        eprintln!(
+            "highwater: warning: an earlier move has closed {from}, so it LACKS whatever was written at the new URL since. \
+             If the application has run there, move that URL instead"
+        );
+    }
     Ok(())
 }
 

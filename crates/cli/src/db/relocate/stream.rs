@@ -72,6 +72,11 @@ impl Move<'_> {
         open(&self.from, self.nodes)
     }
 
+    /// Whether this move or an earlier one has closed the old stream.
+    pub fn is_closed(&self) -> Result<bool> {
+        Ok(fetch_head(&self.old_stream()?)?.closed)
+    }
+
     /// Restores into a new directory, which is removed with the result.
     fn restore(&self, url: &str, mode: RestoreMode, scratch: &Path) -> Result<Restored> {
         let directory = tempfile::tempdir_in(scratch)?;
@@ -104,7 +109,7 @@ impl Move<'_> {
         if is_reserved && self.last_copied_commit()? == 1 {
             return Ok(true);
         }
-        if fetch_head(&self.old_stream()?)?.closed {
+        if self.is_closed()? {
             let last = contents(&self.restore(&self.from, RestoreMode::Detached, scratch)?.file())?;
             let is_last = |commit| {
                 let copy = self.restore(&self.to, RestoreMode::Commit(commit), scratch);
@@ -132,7 +137,7 @@ impl Move<'_> {
     /// Like [`Self::check_destination`], for the other files.
     pub fn check_catalog(&self) -> Result<bool> {
         let has_files = self.has_moved_files()?;
-        if has_files && !fetch_head(&self.old_stream()?)?.closed {
+        if has_files && !self.is_closed()? {
             return Err(exit::with(
                 Status::Failed,
                 format!("not_empty: {} already holds files; nothing was moved", self.to),

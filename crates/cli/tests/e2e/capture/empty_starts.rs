@@ -112,7 +112,8 @@ fn advice_after_a_mistyped_url_begins_with_the_choices_that_keep_the_rows() {
     });
     let order = [" away", "To replace that database", "--adopt"].map(|words| refusals[0].find(words).unwrap());
     assert!(order.is_sorted(), "{}", refusals[0]);
-    assert_ne!(place.follow(&refusals[0], "set-url").status, 0);
+    assert!(!refusals[0].contains("set-url"), "{}", refusals[0]);
+    place.run("db set-url a.db URL").fails(1, &["other_stream"]);
     for name in ["a.db", "a.db-capture"] {
         fs::rename(place.path(name), place.path(&format!("kept-{name}"))).unwrap();
     }

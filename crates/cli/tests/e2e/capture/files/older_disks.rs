@@ -144,3 +144,13 @@ fn a_program_at_a_closed_url_is_never_protected() {
     let check = format!("{} db status --check one", env!("CARGO_BIN_EXE_highwater"));
     place.run(&format!("protect URL one/ -- {check}")).fails(5, &["not protected", "closed to writes"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_second_move_of_a_closed_url_says_that_it_is_outdated() {
+    for flag in ["--files", ""] {
+        let place = two_databases(flag);
+        assert!(!place.run("db move URL URL-2 --yes").fails(0, &[]).contains("LACKS"));
+        place.run("db move URL URL-3").fails(1, &["LACKS", "nothing was moved"]);
+    }
+}

@@ -367,12 +367,18 @@ impl Start<'_> {
             Stream::Database | Stream::Unreadable => advice::after_stop(context, self.url, cause),
         };
         match (refusal, survey.meta, survey.found) {
-            (Refusal::Orphaned, Some(meta), _) if meta.binding.url != self.url => {
+            (Refusal::Orphaned, Some(meta), found) if meta.binding.url != self.url => {
+                // `db set-url` refuses any other stream, such as the copy that a move makes.
+                let is_other_stream = found.is_some_and(|found| found.is_ok_and(|found| found.mismatch.is_some()));
+                let set_url = advice::on_file(context, "set-url", &[self.url]);
+                let new_address = if is_other_stream {
+                    String::new()
+                } else {
+                    format!(" If only its address has changed, run {set_url}.")
+                };
                 let text = format!(
-                    "is captured to {}. If that URL is the right one, start with it. If only its address has changed, \
-                     run {}. {}",
+                    "is captured to {}. If that URL is the right one, start with it.{new_address} {}",
                     meta.binding.url,
-                    advice::on_file(context, "set-url", &[self.url]),
                     choices(StopCode::Recreated)
                 );
                 context.error(Code::BoundElsewhere, text)

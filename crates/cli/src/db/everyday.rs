@@ -64,6 +64,9 @@ pub(super) fn history(
         return versions::run(&OsString::from(directory).into(), &path, limit, until, nodes, json);
     }
     let subject = resolve(operand, Prefer::Url, nodes)?;
+    if let Some((directory, path)) = selection::stored_as_file(&subject.url, None, nodes) {
+        return versions::run(&OsString::from(directory).into(), &path, limit, until, nodes, json);
+    }
     let database =
         |member: &Member, page: &mut Page| history::list(&member.url, limit, until, connect_options(nodes), page);
     let result = each::run_with_files(

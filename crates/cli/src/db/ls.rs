@@ -86,6 +86,7 @@ fn list_any(url: &str, arguments: &Arguments) -> Result<()> {
     let below = list::below(url, nodes.cloned())?;
     if below.is_database
         && arguments.only.is_none()
+        && selection::stored_as_file(url, arguments.at, nodes).is_none()
         && let Some(database) = holder::of(url, nodes).database()?
     {
         let name = url.rsplit('/').next().unwrap_or_default();

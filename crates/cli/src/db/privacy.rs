@@ -1,9 +1,9 @@
-//! Keeps a restored database as private as its original, and in its journal mode.
+//! Keeps a restored database as private as its original, with its owner, and in its journal mode.
 
 use crate::exit;
 use anyhow::Result;
 use highwater_client::Nodes;
-use highwater_sqlite::capture::{Options, Original};
+use highwater_sqlite::capture::{DirectoryAccess, Options, Original};
 use rustix::fs::{Mode, RawMode};
 use rustix::process::umask;
 use std::path::Path;
@@ -15,6 +15,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct Privacy {
     before: Mode,
     original: Original,
+    /// An empty file passes its own owner on.
+    has_placeholder: bool,
 }
 
 impl Privacy {
@@ -33,7 +35,21 @@ impl Privacy {
         let bits = original.umask(file.parent().unwrap_or(file));
         let before = umask(Mode::RWXG | Mode::RWXO);
         umask(before | Mode::from_raw_mode(bits as RawMode));
-        Self { before, original }
+        Self { before, original, has_placeholder: file.exists() }
+    }
+
+    /// Root's copy would be read-only to the program.
+    pub fn keep_owner(&self, file: &Path) {
+        if !self.has_placeholder
+            && let Err(error) = self.original.restore_owner(file)
+        {
+            eprintln!("highwater: warning: {} does not get its owner back: {error}", file.display());
+        }
+    }
+
+    /// The mode and the owner of each folder above the original, the nearest first.
+    pub fn folders(&self) -> impl Iterator<Item = DirectoryAccess> {
+        self.original.directories()
     }
 
     /// Gives a plain copy the journal mode of the captured file. The copy is whole without that.

@@ -10,9 +10,9 @@ use highwater_api::databases::Database;
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded as _};
-use highwater_protect::files::{Selector, Stored};
+use highwater_protect::files::{PathKind, Selector, Stored};
 use highwater_protect::record::{self, FILES};
-use highwater_sqlite::capture::{Options, WriterRecord, key_flag, quoted};
+use highwater_sqlite::capture::{DirectoryAccess, Options, WriterRecord, key_flag, quoted};
 use percent_encoding::percent_decode_str;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -94,6 +94,8 @@ pub(super) struct Selection {
     pub uploads: Uploads,
     /// Why all that is selected may still not be one state of the directory.
     pub doubt: Option<&'static str>,
+    /// The mode and the owner of the directory itself.
+    pub access: Option<DirectoryAccess>,
 }
 
 /// The selected members whose first upload is not known to have ended. They existed before it, so any time may lack them.
@@ -126,6 +128,7 @@ impl Selection {
             is_last_whole: false,
             uploads: Uploads::default(),
             doubt: None,
+            access: record.access,
         };
         if at.is_none() && record::unfinished_rollback(url, &record).is_some() {
             selection.doubt = Some("the directory is in the middle of a rollback");
@@ -263,6 +266,27 @@ pub(super) fn split<'a>(url: &'a str, nodes: Option<&Nodes>) -> Option<(&'a str,
     let options = Options { timeout: Duration::ZERO, ..files::options(nodes) };
     let (directory, rest) = record::files_above(url.trim_end_matches('/'), &options)?;
     Some((directory, OsString::from_vec(percent_decode_str(rest).collect()).into()))
+}
+
+/// Like [`split`], if that path is an ordinary file or a link at this time. A database that has had its name keeps its
+/// stream at `url`, and must not pass for it.
+pub(super) fn stored_as_file<'a>(
+    url: &'a str,
+    at: Option<Millis>,
+    nodes: Option<&Nodes>,
+) -> Option<(&'a str, PathBuf)> {
+    let (directory, path) = split(url, nodes)?;
+    let options = Options { timeout: Duration::ZERO, ..files::options(nodes) };
+    // The list of the files can be long, and a current database needs none of it.
+    if at.is_none() && record::read(directory, &options).ok()?.members.contains(path.to_str()?) {
+        return None;
+    }
+    let mut stored = Stored::open(directory, &options).ok()??;
+    if let Some(time) = at {
+        stored = stored.at(time.0).ok()??.0;
+    }
+    let first = stored.list(&Selector::Path(path.clone())).next()?;
+    (first.kind != PathKind::Folder && path == Path::new(&first.path)).then_some((directory, path))
 }
 
 /// Whether one database has the name of another's folder.

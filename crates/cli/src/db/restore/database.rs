@@ -2,7 +2,7 @@
 
 use crate::db::local::disk;
 use crate::db::privacy::Privacy;
-use crate::db::{holder, times};
+use crate::db::{captured, holder, times};
 use crate::exit;
 use crate::output::{self, Progress};
 use anyhow::Result;
@@ -11,8 +11,11 @@ use highwater_sqlite::outbox::detect::file_may_have_outbox;
 use highwater_sqlite::replicator::ConnectOptions;
 use highwater_sqlite::restore::{self, RestoreMode};
 use serde_json::json;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Instant;
+
+const ROOT: u32 = 0;
 
 /// A bucket's head takes two requests, which run beside those for the file's permissions.
 pub(super) fn read_privacy_and_head(url: &str, file: &Path, nodes: Option<Nodes>) -> Result<Privacy> {
@@ -23,16 +26,34 @@ pub(super) fn read_privacy_and_head(url: &str, file: &Path, nodes: Option<Nodes>
     })
 }
 
+/// Its program would go on with the replaced file, and write that one's journal beside the restored database.
+pub(super) fn is_empty_and_open(file: &Path) -> bool {
+    file.metadata().is_ok_and(|it| it.is_file() && it.len() == 0) && highwater_sqlite::capture::is_open(file)
+}
+
 /// Restores the database of the stream at `url` to `file`.
 pub(super) fn restore(url: &str, file: &Path, mode: RestoreMode, client: ConnectOptions, json: bool) -> Result<()> {
     let begun = Instant::now();
     let mut progress = Progress::new("restoring");
     let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
     let privacy = read_privacy_and_head(url, file, client.nodes.clone())?;
+    // A script may hold its temporary file open, so this is no error.
+    let is_open = is_empty_and_open(file);
     let restored = restore::restore_recent(&disk(), url, file, mode, client, &mut report).map_err(exit::of)?;
     drop(progress);
     if mode != RestoreMode::Bound {
         privacy.keep_journal_mode(file);
+    }
+    let is_in_users_folder = file.parent().and_then(|it| it.metadata().ok()).is_some_and(|it| it.uid() != ROOT);
+    if is_in_users_folder || captured::is_captured(file) {
+        privacy.keep_owner(file);
+    }
+    if is_open {
+        eprintln!(
+            "highwater: warning: a process has the empty file open that {} has replaced. If that is your program, restart \
+             it before it writes, or it can damage this copy",
+            file.display()
+        );
     }
     let seconds = begun.elapsed().as_secs_f64();
     if mode != RestoreMode::Bound && file_may_have_outbox(&*disk(), file).unwrap_or(false) {

@@ -1,25 +1,23 @@
 //! Restores the selected databases and files of a directory, and reports what is missing.
 
-use super::database::read_privacy_and_head;
+use super::members::Members;
 use crate::db::failure::failure;
-use crate::db::local::disk;
 use crate::db::names::stream_url;
 use crate::db::selection::{Only, Selection, existed};
 use crate::db::subject::url_of;
-use crate::db::{captured, files, holder, times, whole};
+use crate::db::{captured, files, holder, times};
 use crate::exit::{self, Status};
-use crate::output::{self, Progress};
-use anyhow::{Context as _, Result};
+use crate::output;
+use anyhow::Result;
 use highwater_api::databases::Database;
 use highwater_base::Millis;
+use highwater_client::Nodes;
 use highwater_client::code::Code;
-use highwater_client::{Nodes, Options};
 use highwater_protect::counted;
 use highwater_protect::files::Selector;
 use highwater_protect::record::FILES;
 use highwater_sqlite::capture::{key_flag, quoted};
-use highwater_sqlite::replicator::ConnectOptions;
-use highwater_sqlite::restore::{self, RestoreMode};
+use highwater_sqlite::restore::RestoreMode;
 use serde_json::json;
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -33,30 +31,15 @@ pub(super) fn restore(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let Selection { only, databases: mut selected, files: mut stored, at, lost, is_last_whole, uploads, doubt } =
+    let Selection { only, databases: mut selected, files: mut stored, at, lost, is_last_whole, uploads, doubt, access } =
         selection;
     if let Some(stored) = &mut stored {
         stored.keep_existing_folders(root, &only, &Vec::from_iter(selected.iter().map(|(name, _)| name.as_str())));
     }
     let holder = holder::of(url, nodes);
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
-    let restore_one = |name: &str, file: &Path, mode: RestoreMode| -> Result<u64> {
-        let parent = file.parent().unwrap_or(root);
-        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
-        let client = ConnectOptions { client: Options::from_environment(), nodes: nodes.cloned() };
-        let mut progress = Progress::new("restoring");
-        let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
-        let url = stream_url(url, name);
-        let privacy = read_privacy_and_head(&url, file, nodes.cloned())?;
-        let restored =
-            restore::restore_recent(&disk(), &url, file, mode, client, &mut report).inspect_err(|error| {
-                if at.is_none() {
-                    whole::hand_over(&url, error, nodes);
-                }
-            })?;
-        privacy.keep_journal_mode(file);
-        Ok(restored.lsn)
-    };
+    let is_whole_root = matches!(only, Selector::Path(_) | Selector::Pattern(_));
+    let mut members = Members::new(root, access.filter(|_| is_whole_root), nodes)?;
     let mut results = Vec::new();
     let (mut failed, mut newer) = (0, 0);
     let leave_out = |name: &str| eprintln!("highwater: {name} is left out, because it had no commit yet");
@@ -74,7 +57,7 @@ pub(super) fn restore(
             newer += 1;
         }
         let new_folders = Vec::from_iter(file.ancestors().skip(1).take_while(|folder| !folder.exists()));
-        let restored = restore_one(name, &file, oldest.map_or(mode, RestoreMode::Commit));
+        let restored = members.restore(&stream_url(url, name), &file, oldest.map_or(mode, RestoreMode::Commit));
         if restored.is_err() && database.contents.is_none() {
             holder.describe(std::slice::from_mut(entry));
         }
@@ -97,6 +80,7 @@ pub(super) fn restore(
     let databases = selected.iter().filter(|(_, database)| existed(database, at));
     let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
     let report = stored.map(|stored| stored.restore_selected(root, &only, &databases)).transpose().map_err(failure)?;
+    members.finish();
     let has_captured_name = databases.iter().any(|name| captured::is_captured(&root.join(name)));
     let is_live = has_captured_name || highwater_protect::files::Status::of(root).is_some();
     let has_failure = failed > 0 || report.as_ref().is_some_and(|it| !it.problems.is_empty());

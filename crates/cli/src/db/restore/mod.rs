@@ -2,6 +2,7 @@
 
 mod database;
 mod directory;
+mod members;
 
 use super::local::{absolute, connect_options};
 use super::selection::{self, Only, Selection};
@@ -47,8 +48,17 @@ pub struct Arguments {
 
 pub(super) fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     let url = &arguments.url;
-    holder::of(url, None).contact()?;
-    restore_any(arguments, nodes).map_err(|error| oldest::explain(error, url, arguments.at, nodes))
+    let may_name_file = arguments.commit.is_none() && arguments.only.is_none();
+    // Side by side, because each takes round trips.
+    let stored_file = std::thread::scope(|scope| {
+        let search = may_name_file.then(|| scope.spawn(|| selection::stored_as_file(url, arguments.at, nodes)));
+        holder::of(url, None).contact().map(|_| search.and_then(|search| search.join().ok()?))
+    })?;
+    let restored = match stored_file {
+        Some((above, path)) => restore_inside(arguments, above, path, nodes),
+        None => restore_any(arguments, nodes),
+    };
+    restored.map_err(|error| oldest::explain(error, url, arguments.at, nodes))
 }
 
 /// Tries first what the target's name suggests. A key may be limited to one database, and then allows no listing.

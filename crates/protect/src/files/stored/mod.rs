@@ -288,6 +288,7 @@ impl Stored {
                 _ => missing.push((name.clone(), entry)),
             }
         }
+        remove_unfinished_downloads(&disk, missing.iter().map(|(name, _)| name));
         let missing = Vec::from_iter(missing.iter().map(|(name, entry)| (name, *entry)));
         let failures =
             while_syncing(root, || Install::new(root, random()).run(&self.store, &self.options, missing, Vec::new()))?;
@@ -371,6 +372,18 @@ impl Stored {
         report.damage = damage::describe_gap(&self.store);
         self.hand_over_damage(root);
         Ok(report)
+    }
+}
+
+/// Removes what an interrupted restore has left of the paths that are still `missing`.
+fn remove_unfinished_downloads<'a>(disk: &Disk, missing: impl Iterator<Item = &'a Name>) {
+    let mut temporary = Vec::new();
+    for folder in BTreeSet::from_iter(missing.map(|name| name.parent().unwrap_or_default())) {
+        // Most of those folders are missing too.
+        drop(disk.list(&folder, &mut temporary));
+    }
+    for path in temporary {
+        drop(std::fs::remove_file(path));
     }
 }
 

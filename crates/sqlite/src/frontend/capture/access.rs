@@ -7,7 +7,7 @@ use super::context::{CaptureError, Context, Options, Result};
 use super::lines::LineStream;
 use crate::formats::first_page::HEADER_BYTES;
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
-use crate::formats::layout::CAPTURE_SUFFIX;
+use crate::formats::layout::{CAPTURE_SUFFIX, Layout};
 use crate::formats::record::is_zero;
 use crate::local::bind::existing::read_shape;
 use crate::sys::guard::lock;
@@ -25,6 +25,7 @@ const STREAM_SUFFIX: &str = "/file-access";
 const CONTENT_TYPE: &str = "application/vnd.highwater.file-access.v1";
 const DEFAULT_MODE: u32 = 0o644;
 const DEFAULT_DIRECTORY_MODE: u32 = 0o755;
+const STICKY_AND_SHARED: u32 = 0o1002;
 const ROOT: u32 = 0;
 const PAGE_BYTES_MAX: u64 = 65_536;
 /// The worker waits this long for the server, and then tries again after the interval.
@@ -341,6 +342,28 @@ impl Original {
             leave_wal_mode(&copy)?;
         }
         remove_padding(&copy)
+    }
+
+    /// Gives a new copy the owner that a start would give it. Only root can.
+    /// # Errors
+    /// The copy cannot be opened.
+    pub fn restore_owner(&self, copy: &Path) -> io::Result<()> {
+        let layout = Layout::of(copy);
+        let (own, directory) = (Access::own(DEFAULT_MODE), layout.parent().metadata()?);
+        // In a folder such as `/tmp`, Linux may refuse even root a file that is another user's.
+        if own.uid != ROOT || directory.mode() & STICKY_AND_SHARED == STICKY_AND_SHARED {
+            return Ok(());
+        }
+        let owner = self.0.as_ref().map_or(own, |record| record.file).adapted_to(&directory);
+        if layout.meta.exists() {
+            owner.claim_tree(&layout.folder)?;
+        }
+        owner.claim_tree(&layout.database)
+    }
+
+    /// Those of the file's own folder, and of each one above it in its protected directory.
+    pub fn directories(&self) -> impl Iterator<Item = DirectoryAccess> {
+        self.0.iter().flat_map(|record| &record.directories).copied().map(DirectoryAccess)
     }
 
     /// As [`umask_for_restore`].

@@ -57,7 +57,7 @@ pub use gaps::Gap;
 pub use health::{Condition, Health};
 pub use mirror::history::recode_history;
 pub use offline::{
-    awaits_first_upload, differing_pages, explain_stop, log_changes, mirror_of, move_to_extension, source_of,
+    awaits_first_upload, differing_pages, explain_stop, is_open, log_changes, mirror_of, move_to_extension, source_of,
 };
 pub use options::{CaptureError, Event, Options, Retention};
 pub use pending::PendingStart;

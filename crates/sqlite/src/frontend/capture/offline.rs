@@ -9,7 +9,7 @@ use super::mirror::image::Image;
 use super::mirror::stage::Stage;
 use super::mirror::state::State;
 use super::mirror::{self, Mirror};
-use super::platform::os::Identity;
+use super::platform::os::{Identity, LockFile};
 use super::recovery;
 use super::start::copying;
 use super::start::install::{self, Replacement};
@@ -152,6 +152,12 @@ pub fn differing_pages(file: &Path, options: Options) -> Result<Vec<u32>> {
         return Err(context.error(Code::Busy, "is being written; try again when it has been idle for two seconds"));
     }
     Ok(difference.pages)
+}
+
+/// Whether any process is known to have the file open.
+#[must_use]
+pub fn is_open(file: &Path) -> bool {
+    LockFile::open_to_read(&Layout::of(file).database).is_ok_and(|file| file.is_open_elsewhere())
 }
 
 fn require_url(context: &Context, layout: &Layout, url: &str) -> Result<()> {

@@ -13,6 +13,7 @@ mod mistakes;
 mod older_disks;
 mod patterns;
 mod pending;
+mod restore_targets;
 mod running;
 mod silent;
 mod starts;

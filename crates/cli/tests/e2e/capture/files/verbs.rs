@@ -1,18 +1,16 @@
 //! `status`, `restore`, `ls` and `db history --only`, on a bucket and on a server.
 
 use super::{listed, noise, read, tree, write};
-use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, insert};
-use crate::content::stock_write;
+use crate::capture::site::{CREATE, ROWS};
+use crate::content::{stock, stock_write};
 use highwater_base::{Clock as _, rfc3339};
 use serde_json::json;
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs;
 use std::sync::atomic::Ordering::SeqCst;
 
 /// Also returns a time before `media/a.txt` was changed, `media/b.jpg` deleted and the database enlarged.
-fn album(kind: Kind) -> (Place, String) {
+pub(super) fn album(kind: Kind) -> (Place, String) {
     let place = Place::new(kind);
     write(&place, "data/media/a.txt", "one");
     write(&place, "data/media/b.jpg", noise(1, 1_000));
@@ -236,58 +234,6 @@ fn status_of_a_parent_covers_the_files_below_it() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_database_that_is_restored_into_a_protected_directory_stops_nothing() {
-    for flag in ["--files", ""] {
-        let place = Place::new(Kind::Server);
-        fs::create_dir_all(place.path("data/db")).unwrap();
-        place.sql(&format!("{flag} URL data/"), "data/db/a.db", CREATE).ok();
-        place.sql("URL-other other.db", "other.db", CREATE).ok();
-        let restore = |when: &str| {
-            place.run(&format!("restore URL/db/a.db data/own-{when}.db")).ok();
-            place.run(&format!("restore URL-other data/other-{when}.db")).ok();
-        };
-        fs::remove_file(place.path("data/db/a.db")).unwrap();
-        place.run("restore URL/db/a.db data/db/a.db").ok();
-        restore("before");
-        let gated = place.gated("URL data/");
-        restore("during");
-        let names = ["db/a", "own-before", "other-before", "own-during", "other-during"];
-        for name in names {
-            stock_write(&place.path(&format!("data/{name}.db")), &insert(2));
-        }
-        confirm(&gated);
-        gated.capture.stop();
-        assert_eq!(names.map(|name| place.restored(&format!("URL/{name}.db"))), ["1,2"; 5]);
-        assert_eq!(place.restored("URL-other"), "1");
-    }
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_database_that_the_extension_has_written_keeps_its_binding_and_stops_nothing() {
-    let place = Place::new(Kind::Server);
-    fs::create_dir_all(place.path("data")).unwrap();
-    place.sql("URL data/", "data/a.db", CREATE).ok();
-    fs::create_dir(place.path("new")).unwrap();
-    stock_write(&place.path("new/b.db"), CREATE);
-    place.run("db bind new/b.db URL-other").ok();
-    let mut gated = place.gated("URL data/");
-    fs::rename(place.path("new"), place.path("data/new")).unwrap();
-    gated.capture.wait_for("is in use by the extension");
-    stock_write(&place.path("data/a.db"), &insert(2));
-    confirm(&gated);
-    place.run("status data --check").fails(5, &["b.db"]);
-
-    place.run("db push data/new/b.db").ok();
-    assert_eq!(place.restored("URL-other"), "1");
-    fs::remove_dir_all(place.path("data/new/b.db-highwater")).unwrap();
-    gated.capture.wait_for("b.db to ");
-    gated.capture.stop();
-    assert_eq!(["URL/a.db", "URL/new/b.db"].map(|url| place.restored(url)), ["1,2", "1"]);
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn the_history_of_a_database_ends_with_its_deletion() {
     let (place, before) = album(Kind::Folder);
     stock_write(&place.path("data/other.db"), CREATE);
@@ -300,48 +246,20 @@ fn the_history_of_a_database_ends_with_its_deletion() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_restore_sets_the_mode_only_of_folders_that_are_not_in_use() {
-    let place = Place::new(Kind::Folder);
-    let mode = |name: &str| fs::metadata(place.path(name)).unwrap().permissions().mode() & 0o7777;
-    let set_mode = |name: &str, mode| fs::set_permissions(place.path(name), Permissions::from_mode(mode)).unwrap();
-    let folders = ["media", "keys", "tenant"];
-    for folder in folders {
-        write(&place, &format!("data/{folder}/a"), "tea");
-        set_mode(&format!("data/{folder}"), 0o750);
-    }
-    place.sql("--files URL data/", "data/tenant/app.db", CREATE).ok();
-
-    fs::remove_file(place.path("data/media/a")).unwrap();
-    set_mode("data/media", 0o777);
-    set_mode("data/keys", 0o700);
-    for folder in ["media", "keys"] {
-        place.run(&format!("restore URL data/ --only {folder}")).ok();
-    }
-    assert_eq!(read(&place, "data/media/a").unwrap(), "tea");
-    assert_eq!(["data/media", "data/keys"].map(mode), [0o777, 0o700]);
-
-    write(&place, "used/media/b", "cake");
-    set_mode("used/media", 0o777);
-    fs::create_dir(place.path("used/keys")).unwrap();
-    place.run("restore URL used/").ok();
-    assert_eq!(folders.map(|folder| mode(&format!("used/{folder}"))), [0o777, 0o750, 0o750]);
-
-    // As an interrupted restore leaves it.
-    set_mode("used/media", 0o1700);
-    place.run("restore URL used/ --only media").ok();
-    place.run("restore URL/keys new/").ok();
-    assert_eq!(["used/media", "new"].map(mode), [0o750; 2]);
-    set_mode("new", 0o755);
-    place.run("restore URL/keys new/").ok();
-    assert_eq!(mode("new"), 0o755);
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn an_earlier_database_in_its_protected_place_gets_a_warning() {
-    let (place, before) = album(Kind::Folder);
-    for command in ["URL/app.db data/app.db", "URL/app.db data/", "URL data/ --only app.db"] {
-        fs::remove_file(place.path("data/app.db")).unwrap();
-        place.run(&format!("restore {command} --at {before}")).fails(0, &["db rollback"]);
+fn the_url_of_a_file_does_not_give_the_database_that_had_its_name() {
+    for kind in [Kind::S3, Kind::Server] {
+        let (place, before) = album(kind);
+        stock_write(&place.path("data/other.db"), CREATE);
+        place.run("protect URL data/ -- rm data/app.db").ok();
+        place.run("protect URL data/ -- cp data/b.jpg data/app.db").ok();
+        let now = rfc3339::format(highwater_disk::SystemClock::new().wall());
+        for (target, flag) in [("latest", String::new()), ("now", format!("--at {now}"))] {
+            place.run(&format!("restore URL/app.db {target} {flag}")).ok();
+            assert_eq!(read(&place, target).unwrap(), "top");
+        }
+        place.run(&format!("restore URL/app.db old.db --at {before}")).ok();
+        assert_eq!(stock(&place.path("old.db"), ROWS), "1\n");
+        assert!(place.run("ls URL/app.db").ok().contains("0 databases and 1 file"));
+        assert!(place.run("db history URL/app.db").ok().contains("deleted"));
     }
 }

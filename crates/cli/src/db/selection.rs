@@ -133,6 +133,9 @@ impl Selection {
         if at.is_none() && record::unfinished_rollback(url, &record).is_some() {
             selection.doubt = Some("the directory is in the middle of a rollback");
         }
+        if let Some(at) = at {
+            whole::warn_if_mixed(&record, at);
+        }
         if below.has_files() {
             selection.read_files(url, nodes)?;
         }

@@ -2,8 +2,9 @@
 
 use super::failure::failure;
 use super::files::options;
-use super::{holder, list};
+use super::{holder, list, times};
 use anyhow::Result;
+use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded};
 use highwater_protect::record::{self, FILES};
@@ -44,6 +45,19 @@ pub(super) fn check_record(
         }
     }
     Ok(lost)
+}
+
+/// Warns if the directory's last rollback was under way at this time. Earlier ones are not recorded.
+pub(super) fn warn_if_mixed(record: &WriterRecord, at: Millis) {
+    let Some((rollback, undo_ms)) = record.rollback.as_ref().and_then(|it| Some((it, it.undo_ms?))) else { return };
+    let is_before_end = !rollback.finished || rollback.finished_ms.is_some_and(|end_ms| at.0 < end_ms);
+    if undo_ms < at.0 && is_before_end {
+        eprintln!(
+            "highwater: warning: a rollback was under way at that time, so only a part of the directory may have gone \
+             back. The last state before it is at {}",
+            times::show(Some(Millis(undo_ms))).unwrap_or_default()
+        );
+    }
 }
 
 /// `member` is a database that existed before its upload began, or [`FILES`].

@@ -44,6 +44,7 @@ pub(crate) use local::folder::request_repair;
 pub(crate) use opening::{Opening, Remembered};
 pub(crate) use reconcile::Amount;
 pub(crate) use running::{Members, Membership, Running};
+pub(crate) use system::{now_ms, show_time};
 
 /// For the fuzzer: runs each of this module's parsers on `data`.
 #[doc(hidden)]

@@ -2,7 +2,7 @@
 
 use super::outage::outlast;
 use super::pattern_warnings::{warn_of_dropped, warn_of_newly_excluded, warn_of_unrestored};
-use super::{Planned, Ready, Start, clashes, empty, moved, unfinished, unsent, vacated};
+use super::{Planned, Ready, Start, adoption, clashes, empty, moved, unfinished, unsent, vacated};
 use crate::config::{DATABASES_MAX, Listing};
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
@@ -104,6 +104,10 @@ impl DirectoryStart<'_> {
         let last_patterns = last_exclusions(&directory.root, || found.captured.clone()).plain;
         warn_of_dropped(&directory.excluded.plain, &last_patterns, &start.config.path);
         let left_out = BTreeSet::from_iter(found.captured.extract_if(.., |file| self.tree.is_excluded(file)));
+        let on_disk = found.databases.clone();
+        if !start.config.options.adopt {
+            adoption::refuse_if_interrupted(&on_disk, directory)?;
+        }
         // A database that no run has seen may be an old copy. Only `--gate-max-wait` runs the program on that at once.
         let waits_for_unseen = start.config.gate.max_wait.is_none() && found.databases.iter().any(|it| is_unseen(it));
         let must_wait = found.captured.is_empty() || waits_for_unseen;
@@ -187,7 +191,14 @@ impl DirectoryStart<'_> {
             it.is_outdated = it.name.is_in_directory() && self.files.as_ref().is_some_and(Opening::sets_commits_aside);
         }
         let absent = BTreeSet::from_iter(files.into_iter().filter(|file| !file.exists()));
-        start.start_all(planned, || if local.is_empty() { Ok(()) } else { self.prepare_takeover() })?;
+        // One database is adopted in one step.
+        let may_split = start.config.options.adopt && (on_disk.len() > 1 || self.files.is_some());
+        start.start_all(planned, || {
+            if !local.is_empty() {
+                self.prepare_takeover()?;
+            }
+            if may_split { adoption::begin(&on_disk) } else { Ok(()) }
+        })?;
 
         if !start.databases().iter().any(|database| database.name.is_in_directory())
             && !self.files.as_ref().is_some_and(Opening::has_stored_files)
@@ -220,6 +231,9 @@ impl DirectoryStart<'_> {
             }
         } else if is_listed {
             Remembered::forget(&directory.root, &start.config.options)?;
+        }
+        if start.config.options.adopt {
+            adoption::end(&on_disk)?;
         }
         self.record_exclusions(left_out);
         if directory.excluded.plain.iter().any(|pattern| !last_patterns.contains(pattern)) {

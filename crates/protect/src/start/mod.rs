@@ -1,5 +1,6 @@
 //! Prepares every database before the program runs, and says what it did.
 
+mod adoption;
 mod ahead;
 mod checks;
 mod clashes;

@@ -9,13 +9,13 @@ use crate::db::described::Described;
 use crate::db::failure::failure;
 use crate::db::files::options;
 use crate::db::subject::Subject;
-use crate::db::times;
+use crate::db::{times, whole};
 use crate::{exit, output, scratch};
 use anyhow::{Context as _, Result, ensure};
 use highwater_base::Millis;
 use highwater_client::Nodes;
-use highwater_protect::counted;
 use highwater_protect::files::Takeover;
+use highwater_protect::{counted, record};
 use highwater_sqlite::capture::{RollbackRecord, key_flag, quoted};
 use serde_json::{Value, json};
 use std::io::{IsTerminal as _, stdin};
@@ -46,6 +46,7 @@ pub(super) fn run(
     json: bool,
 ) -> Result<()> {
     subject.check_whole(nodes)?;
+    whole::warn_if_mixed(&record::read(&subject.url, &options(nodes)).map_err(failure)?, at);
     let plan = Plan::read(subject, at, nodes, scratch)?;
     let is_repeated =
         Mark::new(&subject.url, nodes).read()?.is_some_and(|it| it.at_ms == at.0 && it.finished && !it.restarted);
@@ -92,10 +93,11 @@ struct NotBegun;
 fn carry_out(mut plan: Plan<'_>, scratch: &Path, is_quiet: bool, attempts: u32) -> Result<Outcome> {
     let Plan { subject, at, nodes, .. } = plan;
     let mut mark = Mark::new(&subject.url, nodes);
-    let earlier = mark.read()?.filter(|earlier| earlier.at_ms == at.0);
+    let last = mark.read()?;
+    let earlier = last.clone().filter(|earlier| earlier.at_ms == at.0);
     let fenced = fence(&mut plan, &mut mark, earlier.as_ref());
     let has_begun = attempts < ATTEMPTS_MAX || earlier.is_some_and(|earlier| !earlier.finished);
-    let Fenced { takeover, record } =
+    let Fenced { takeover, mut record } =
         if has_begun { fenced.context("cannot fence the program again") } else { fenced.context(NotBegun) }?;
     // The program may have created a database between the plan and the fence.
     if plan.is_protected
@@ -108,6 +110,11 @@ fn carry_out(mut plan: Plan<'_>, scratch: &Path, is_quiet: bool, attempts: u32) 
         eprintln!("highwater: the program has created a database meanwhile");
         plan.print(true);
         return carry_out(plan, scratch, is_quiet, attempts - 1);
+    }
+    // The time just before this rollback has only a part of the interrupted one.
+    if let Some(undo_ms) = last.filter(|last| !last.finished && last.at_ms != at.0).and_then(|last| last.undo_ms) {
+        eprintln!("highwater: an earlier rollback was interrupted, so undoing this one goes back to before both");
+        record.undo_ms = Some(undo_ms);
     }
     let mut outcome = Outcome { undo_at: record.undo_ms.map(Millis), ..Outcome::default() };
     if plan.is_protected {

@@ -4,9 +4,9 @@ use crate::db::failure::failure;
 use crate::db::files::options;
 use crate::exit::{self, Status};
 use anyhow::{Result, ensure};
-use highwater_base::Random as _;
+use highwater_base::{Clock as _, Random as _};
 use highwater_client::Nodes;
-use highwater_disk::SystemRandom;
+use highwater_disk::{SystemClock, SystemRandom};
 use highwater_protect::ownership::record_at;
 use highwater_sqlite::capture::{DirectoryStream, Options, RollbackRecord};
 use std::time::{Duration, Instant};
@@ -119,6 +119,7 @@ impl<'a> Mark<'a> {
         self.update(|last| {
             if let Some(last) = last.as_mut().filter(|last| last.id == own.id) {
                 last.finished = true;
+                last.finished_ms = Some(SystemClock::new().wall().0);
                 last.commits.clear();
             }
         })

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 /// Further paths are not followed, so a start restores them.
 const PATHS_MAX: usize = 100_000;
 /// The pass of a run's first cut.
-const FIRST_PASS: u64 = 1;
+pub(crate) const FIRST_PASS: u64 = 1;
 
 /// Each path has the pass that takes its last event.
 #[derive(Debug, Default)]

@@ -21,7 +21,7 @@ use crate::files::local::added_patterns::{AddedPatterns, Returning};
 use crate::files::local::disk::{Disk, Scan};
 use crate::files::local::folder::{Folder, Record};
 use crate::files::local::index::Index;
-use crate::files::local::journal::Journal;
+use crate::files::local::journal::{FIRST_PASS, Journal};
 use crate::files::local::plan::{self, Action, Crash, Finding, Origin, decide};
 use crate::files::local::position::Position;
 use crate::files::losses;
@@ -424,6 +424,7 @@ impl Opening {
         };
         let deleted = Vec::from_iter(lost.extract_if(.., was_deleted));
         losses::warn(disk, &self.url, catalog, &lost);
+        let missing = Vec::from_iter(plan.with(Action::RecordDeletion).cloned());
         let mut reconciled = Reconciled { lost, ..plan.restore(disk, store, catalog, &self.options)? };
         deleted.iter().for_each(|name| reconciled.add_deleted(name));
         reconciled.restored = reconciled.restored.plus(self.reconciled.restored);
@@ -438,7 +439,24 @@ impl Opening {
         if matches!(self.origin, Origin::Unknown | Origin::Outdated) {
             self.barrier.inbox(|inbox| *inbox = Inbox::new(now_ms()));
         }
-        self.record_run(!is_empty || !databases.is_empty())
+        self.record_run(!is_empty || !databases.is_empty())?;
+        if origin == Origin::Adopted {
+            self.journal_deletions(missing);
+        }
+        Ok(())
+    }
+
+    /// The disk now counts as the last writer's. After a kill, its start would restore what an adoption has yet to delete.
+    fn journal_deletions(&self, missing: Vec<Name>) {
+        let mut journal = self.barrier.journal.locked();
+        let databases = self.reconciled.changes.iter().filter_map(|change| match change {
+            Change::DeleteDatabase(name, _) => Some(name.clone()),
+            _ => None,
+        });
+        missing.into_iter().chain(databases).for_each(|name| journal.note_event(name, FIRST_PASS));
+        let lines = journal.take_lines(|name| matches!(self.barrier.disk.stat(name), Ok(None)));
+        drop(journal);
+        self.folder.locked().append_to_journal(&lines);
     }
 
     fn record(&self, catalog: &Catalog, store: &Store) -> Record {

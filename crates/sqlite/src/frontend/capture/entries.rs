@@ -9,8 +9,8 @@ use std::path::Path;
 use std::{fs, io};
 
 /// What capture keeps there, besides its mirror and unfinished files.
-const FILES: [&str; 8] =
-    ["state.json", "versions", "versions.old", "history", "lock", "flush", "gate-open", "directory.json"];
+const FILES: [&str; 9] =
+    ["adopting", "state.json", "versions", "versions.old", "history", "lock", "flush", "gate-open", "directory.json"];
 const MIRROR_SUFFIXES: [&str; 4] = ["-wal", "-shm", "-journal", "-highwater"];
 
 /// Whether capture uses this name in its directory. Anything else there is the application's.

@@ -78,6 +78,9 @@ pub struct RollbackRecord {
     pub finished: bool,
     /// A program has been started since it finished.
     pub restarted: bool,
+    /// When it finished. From its undo time until then, the directory was a mix of two states.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub finished_ms: Option<u64>,
 }
 
 /// The stored parts of a directory that are missing or corrupt.
@@ -182,6 +185,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-directory.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(record.directory.as_deref(), Some("/srv/data"));
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_a_finished_rollback_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-finished.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(record.rollback.as_ref().unwrap().finished_ms, Some(3_000));
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -95,6 +95,52 @@ fn rollback_that_a_write_has_followed_is_reported_and_not_finished() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn no_command_goes_back_into_an_interrupted_rollback_silently() {
+    let (place, time) = place_with_history(Kind::Folder);
+    let now = || humantime::format_rfc3339_millis(SystemTime::now());
+    let other_time = now();
+    kill_at_each_write(&place, &format!("db rollback URL --at {time} --yes"), |_| place.restored("URL/a.db") != "1");
+    let during = now();
+    let second = place.run(&format!("db rollback URL --at {other_time} --yes")).ok();
+    let undo = second.rsplit_once("--at ").unwrap().1.split('`').next().unwrap();
+    assert!(!place.run(&format!("db restore URL undone/ --at {undo}")).fails(0, &[]).contains("under way"));
+    assert_eq!(state(&place, "undone"), LATER);
+    place.run(&format!("db restore URL mixed/ --at {during}")).fails(0, &["a rollback was under way"]);
+    assert!(!place.run(&format!("ls URL --at {}", now())).fails(0, &[]).contains("under way"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_after_a_killed_adoption_has_one_whole_state() {
+    let (place, time) = place_with_history(Kind::Folder);
+    place.run("protect URL data/ -- cp data/page data/added").ok();
+    place.sql("URL data/", "data/added.db", CREATE).ok();
+    place.run(&format!("db restore URL earlier/ --at {time}")).ok();
+    // A disk that has never run with this URL would be refused in any case.
+    replace_folder(&place.path("data/.highwater"), &place.path("earlier/.highwater"));
+    place.run("protect URL data/ -- true").ok();
+    replace_folder(&place.path("earlier"), &place.path("old"));
+    let mut states = Vec::new();
+    kill_at_each_write(&place, "protect --adopt URL old/ -- true", |point| {
+        let start = place.run("protect URL old/ -- true");
+        if start.status != 0 {
+            start.fails(1, &["--adopt was interrupted"]);
+            place.run("protect --adopt URL old/ -- true").ok();
+            place.run("protect URL old/ -- true").ok();
+        }
+        let (state, has_added) = (state(&place, "old"), place.path("old/added").exists());
+        assert_eq!(state, if has_added { LATER } else { EARLIER }, "{point}: {}", start.stderr);
+        assert_eq!(place.path("old/added.db").exists(), has_added, "{point}: {}", start.stderr);
+        states.push((state, start.status));
+        replace_folder(&place.path("earlier"), &place.path("old"));
+        true
+    });
+    states.dedup();
+    assert!(states.ends_with(&[(EARLIER.to_owned(), 1), (EARLIER.to_owned(), 0)]), "{states:?}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rollback_covers_changes_that_were_never_sent() {
     for kind in [Kind::Folder, Kind::Server] {
         let place = Place::new(kind);

@@ -75,8 +75,13 @@ class Site:
         self.machine.spawn(self.highwater, "protect", "--files", *flags, self.url, f"{self.disk}/", "--", *command)
         self.wait_for("the store", lambda: request(self.own_port, "PUT", "/idle") == "")
         self.require_promised("the new machine", set(request(self.gate_port, "GET", "/").split()))
-        self.wait_for("the protection of the new machine", self.is_protected)
+        # A new machine reports the uploads that the last one has lost, until the operator accepts that.
+        self.wait_for("the protection of the new machine", lambda: self.is_protected() or self.dismiss_losses())
         self.bucket.bytes_per_second = LINK_BYTES_PER_SECOND
+
+    def dismiss_losses(self) -> None:
+        command = [str(self.highwater), "db", "dismiss", str(self.disk)]
+        subprocess.run(command, env=self.machine.environment, capture_output=True, timeout=TIMEOUT_S, check=False)
 
     def kill(self) -> None:
         self.require_running()
@@ -171,7 +176,7 @@ class Site:
         if done.returncode not in (0, EXIT_PARTLY):
             sys.exit(f"the restore exited with {done.returncode}: {done.stderr}")
         files = json.loads(done.stdout)["files"]
-        if bool(files["pending"]) != (done.returncode == EXIT_PARTLY):
+        if bool(files["pending"] or files["incomplete"]) != (done.returncode == EXIT_PARTLY):
             sys.exit(f"the restore exited with {done.returncode}, but reports {files}")
         if done.returncode == 0:
             self.whole_restores += 1

@@ -19,6 +19,7 @@ use highwater_protect::record::FILES;
 use highwater_protect::{counted, warn_if_shortened};
 use highwater_sqlite::capture::{Options, Retention};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -157,8 +158,8 @@ pub(super) fn verify(subject: &Subject, url: &str, nodes: Option<&Nodes>, page: 
         page.set(&report)?;
     } else if report.problems.is_empty() && report.damage.is_none() {
         println!("{} can be restored, and every checksum matches", counted(report.paths, "path"));
-        if !report.pending.is_empty() {
-            println!("but a restore lacks the latest contents of {}", counted(report.pending.len(), "path"));
+        if let count @ 1.. = BTreeSet::from_iter(report.pending.iter().chain(report.incomplete.keys())).len() {
+            println!("but a restore lacks the latest contents of {}", counted(count, "path"));
         }
     }
     if let Some(damage) = report.damage {

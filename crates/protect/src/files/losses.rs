@@ -4,7 +4,8 @@ use super::catalog::Catalog;
 use super::local::disk::Disk;
 use super::name::Name;
 use super::system::{now_ms, show_time};
-use highwater_sqlite::capture::{key_flag, quoted};
+use highwater_client::code::Code;
+use highwater_sqlite::capture::{Condition, key_flag, quoted};
 use std::collections::BTreeSet;
 
 /// What is wrong with a path whose latest contents were not stored. The text follows the path.
@@ -22,6 +23,17 @@ fn describe(catalog: &Catalog, name: &Name) -> &'static str {
 pub(super) fn describe_all(catalog: &Catalog) -> impl Iterator<Item = (String, String)> {
     let names = catalog.lost.keys().chain(&catalog.torn);
     names.map(|name| (name.to_string(), describe(catalog, name).to_owned()))
+}
+
+/// A store may need the lost file, so the directory is not protected until the program or the operator has dealt with it.
+pub(super) fn condition(catalog: &Catalog) -> Option<Condition> {
+    let name = catalog.lost.keys().next()?;
+    let text = format!(
+        "{name} {}. Write it again, go back to the last whole state, or accept the loss by giving this directory to \
+         `highwater db dismiss`",
+        describe(catalog, name)
+    );
+    Some(Condition::coded(Code::DatabaseMissing, text))
 }
 
 /// For a start, which has found that these pending paths are `lost` too.

@@ -23,7 +23,10 @@ pub(super) struct Summary {
     pub incomplete: BTreeMap<String, String>,
     pub whole_time_ms: Option<u64>,
     pub way_back: Option<String>,
+    /// Why the disk has changes that are not stored.
     pub condition: Option<Condition>,
+    /// Why the disk itself may be no state that the program has had.
+    pub loss: Option<Condition>,
     pub retention_ms: Option<u64>,
 }
 
@@ -40,6 +43,7 @@ impl Summary {
             whole_time_ms: catalog.whole_time_ms(now_ms()),
             way_back: losses::way_back(url, catalog),
             condition: condition(pending, may_pause).or(deleted),
+            loss: losses::condition(catalog),
             retention_ms: catalog.retention_ms,
         }
     }

@@ -209,7 +209,9 @@ impl Shared {
             return Some(Condition::coded(Code::FilesBehind, text));
         }
         match &*self.summary.locked() {
-            Some(summary) => summary.condition.clone().or(self.whole_condition.locked().clone()),
+            Some(summary) => {
+                summary.condition.clone().or(self.whole_condition.locked().clone()).or(summary.loss.clone())
+            }
             None => Some(Condition::coded(Code::FilesPending, "the files that the start has found are not stored yet")),
         }
     }

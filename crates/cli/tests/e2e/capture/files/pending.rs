@@ -51,7 +51,11 @@ fn a_lost_upload_is_reported_with_the_way_back_until_it_is_dismissed() {
     assert!(first.contains("merged is missing"), "{first}");
     let gated = place.gated("URL new/");
     wait_for("the status", || place.run("db status new").ok().contains("merged is missing").then_some(()));
+    wait_for("the verdict", || place.run("db status new --check").stderr.contains("accept the loss").then_some(()));
+    place.run("db restore URL lacking/").fails(6, &["merged is missing"]);
     place.run("db dismiss new").ok();
+    wait_for("protection", || (place.run("db status new --check").status == 0).then_some(()));
+    place.run("db restore URL accepted/").ok();
     assert!(!place.run("db status new").ok().contains("merged"));
     assert_eq!(read(&place, "new/manifest").unwrap(), "merged");
     drop(gated);

@@ -3,7 +3,7 @@
 use crate::exit;
 use anyhow::Result;
 use highwater_client::Nodes;
-use highwater_sqlite::capture::{DirectoryAccess, Options, Original};
+use highwater_sqlite::capture::{Options, Original};
 use rustix::fs::{Mode, RawMode};
 use rustix::process::umask;
 use std::path::Path;
@@ -47,9 +47,12 @@ impl Privacy {
         }
     }
 
-    /// The mode and the owner of each folder above the original, the nearest first.
-    pub fn folders(&self) -> impl Iterator<Item = DirectoryAccess> {
-        self.original.directories()
+    /// Runs `create_folders` under the user's own umask. The folder of `file` may then give it another group.
+    pub fn after(mut self, create_folders: impl FnOnce(&Original) -> Result<()>, file: &Path) -> Result<Self> {
+        let original = std::mem::take(&mut self.original);
+        drop(self);
+        create_folders(&original)?;
+        Ok(Self::like(original, file))
     }
 
     /// Gives a plain copy the journal mode of the captured file. The copy is whole without that.

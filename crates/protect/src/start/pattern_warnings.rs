@@ -15,8 +15,9 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
     warn_of_shell_syntax(pattern, directory);
     let further = readings::of(pattern, directory);
     if further.is_empty() {
-        warn_of_ignored_slash(pattern, directory);
+        warn_of_leading_dot(pattern, directory);
     }
+    warn_of_final_slash(pattern, directory, !further.is_empty());
     if further.iter().all(|reading| reading.starts_with("*/") || reading.starts_with("**/*/")) {
         warn_of_leading_star(pattern, patterns, directory);
     }
@@ -97,8 +98,8 @@ pub(super) fn warn_of_unrestored(paths: &[PathBuf]) {
     }
 }
 
-/// A plain pattern ignores a leading `./` and a final slash, and so leaves out more than the shell would match.
-fn warn_of_ignored_slash(pattern: &str, directory: &Path) {
+/// A plain pattern ignores a leading `./`, and so leaves out more than the shell would match.
+fn warn_of_leading_dot(pattern: &str, directory: &Path) {
     let relative = pattern.trim_start_matches("./");
     let names = relative.trim_end_matches('/');
     if relative != pattern && !names.is_empty() && !names.contains('/') {
@@ -109,8 +110,14 @@ fn warn_of_ignored_slash(pattern: &str, directory: &Path) {
             flag(&format!("/{relative}"))
         );
     }
+}
+
+/// It ignores a final slash too. One that begins with the directory's own path matches nothing in that way.
+fn warn_of_final_slash(pattern: &str, directory: &Path, has_readings: bool) {
+    let relative = pattern.trim_start_matches("./");
+    let names = relative.trim_end_matches('/');
     let has_wild_end = names.rsplit('/').next().is_some_and(|name| name.contains(glob::WILDCARDS));
-    let may_match_file = || has_wild_end || coverage::matches_a_file(pattern, directory);
+    let may_match_file = || (has_wild_end && !has_readings) || coverage::matches_a_file(pattern, directory);
     if names != relative && !pattern.starts_with('!') && !readings::is_any_name(names) && may_match_file() {
         // A name without a slash matches at any depth, and so must its replacement.
         let depth = if names.contains('/') { "" } else { glob::ANY_FOLDERS };

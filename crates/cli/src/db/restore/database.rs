@@ -15,7 +15,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Instant;
 
-const ROOT: u32 = 0;
+pub(super) const ROOT: u32 = 0;
 
 /// A bucket's head takes two requests, which run beside those for the file's permissions.
 pub(super) fn read_privacy_and_head(url: &str, file: &Path, nodes: Option<Nodes>) -> Result<Privacy> {

@@ -19,6 +19,7 @@ use highwater_protect::record::FILES;
 use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::restore::RestoreMode;
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 use std::path::Path;
 
@@ -39,7 +40,7 @@ pub(super) fn restore(
     let holder = holder::of(url, nodes);
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
     let is_whole_root = matches!(only, Selector::Path(_) | Selector::Pattern(_));
-    let mut members = Members::new(root, access.filter(|_| is_whole_root), nodes)?;
+    let members = Members::new(root, access.filter(|_| is_whole_root), nodes)?;
     let mut results = Vec::new();
     let (mut failed, mut newer) = (0, 0);
     let leave_out = |name: &str| eprintln!("highwater: {name} is left out, because it had no commit yet");
@@ -79,8 +80,10 @@ pub(super) fn restore(
     }
     let databases = selected.iter().filter(|(_, database)| existed(database, at));
     let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
+    if is_whole_root && stored.as_ref().is_some_and(|stored| stored.list(&only).next().is_some()) {
+        members.create_root()?;
+    }
     let report = stored.map(|stored| stored.restore_selected(root, &only, &databases)).transpose().map_err(failure)?;
-    members.finish();
     let has_captured_name = databases.iter().any(|name| captured::is_captured(&root.join(name)));
     let is_live = has_captured_name || highwater_protect::files::Status::of(root).is_some();
     let has_failure = failed > 0 || report.as_ref().is_some_and(|it| !it.problems.is_empty());
@@ -118,17 +121,19 @@ pub(super) fn restore(
     {
         let (root, other) = (root.display(), if databases.is_empty() { "" } else { "other " });
         match report.paths.saturating_sub(report.problems.len()) {
+            0 if !report.problems.is_empty() => {}
             0 => println!("{root} holds no {other}stored file"),
             1 => println!("{root} holds 1 {other}stored file or folder"),
             count => println!("{root} holds {count} {other}stored files and folders"),
         }
     }
     let report = report.unwrap_or_default();
+    let lacking = BTreeSet::from_iter(report.problems.keys().chain(&report.pending).chain(report.incomplete.keys()));
     match (failed, selected.len()) {
         _ if has_nothing && !unfinished.is_empty() => Err(exit::coded(Code::Empty, "nothing was restored")),
         _ if is_not_found => Err(wanted.not_found(url, at)),
-        (0, _) if !report.problems.is_empty() || !report.pending.is_empty() => {
-            let count = report.problems.len() + report.pending.len();
+        (0, _) if !lacking.is_empty() => {
+            let count = lacking.len();
             Err(exit::with(
                 Status::Partly,
                 format!("{} could not be restored, or only in an earlier version", counted(count, "path")),

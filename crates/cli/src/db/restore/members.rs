@@ -1,6 +1,6 @@
 //! Restores the databases of a directory, each as a plain file.
 
-use super::database::{is_empty_and_open, read_privacy_and_head};
+use super::database::{ROOT, is_empty_and_open, read_privacy_and_head};
 use crate::db::local::{connect_options, disk};
 use crate::db::remote::scratch_directory;
 use crate::db::{captured, whole};
@@ -9,50 +9,59 @@ use crate::output::Progress;
 use anyhow::{Context as _, Result};
 use highwater_client::Nodes;
 use highwater_client::code::Code;
-use highwater_sqlite::capture::DirectoryAccess;
+use highwater_sqlite::capture::{DirectoryAccess, create_directories};
 use highwater_sqlite::engine::Layout;
 use highwater_sqlite::restore::{self, RestoreMode};
-use std::collections::BTreeMap;
 use std::fs::File;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 pub(super) struct Members<'a> {
     /// The absolute path of the target.
     root: PathBuf,
+    /// What was recorded for the target itself.
+    access: Option<DirectoryAccess>,
     nodes: Option<&'a Nodes>,
-    /// The folders that this restore creates, once their mode and owner are known.
-    new_folders: BTreeMap<PathBuf, Option<DirectoryAccess>>,
 }
 
 impl<'a> Members<'a> {
-    /// `access` is what was recorded for the target itself.
     pub fn new(root: &Path, access: Option<DirectoryAccess>, nodes: Option<&'a Nodes>) -> Result<Self> {
-        let root = std::path::absolute(root)?;
-        let new_folders = BTreeMap::from_iter((!root.exists()).then(|| (root.clone(), access)));
-        Ok(Self { root, nodes, new_folders })
+        Ok(Self { root: std::path::absolute(root)?, access, nodes })
+    }
+
+    /// Creates the target if it is missing.
+    pub fn create_root(&self) -> Result<()> {
+        self.create_folders(&self.root, std::iter::empty())
+    }
+
+    /// Creates `folder` and those above it, of which `recorded` has the modes and the owners, the nearest first. Each gets
+    /// them at once, because a repeated restore could not tell it from a folder of the user's.
+    fn create_folders(&self, folder: &Path, mut recorded: impl Iterator<Item = DirectoryAccess>) -> Result<()> {
+        let missing = folder.ancestors().take_while(|it| it.starts_with(&self.root) && !it.exists());
+        let missing =
+            Vec::from_iter(missing.map(|it| (it, recorded.next().or(self.access.filter(|_| it == self.root)))));
+        create_directories(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+        for (folder, access) in missing {
+            // It sets the mode even if this user cannot set the owner.
+            drop(access.map(|access| access.apply(folder)));
+        }
+        Ok(())
     }
 
     /// Returns the commit that the absolute path `file` then holds.
-    pub fn restore(&mut self, url: &str, file: &Path, mode: RestoreMode) -> Result<u64> {
+    pub fn restore(&self, url: &str, file: &Path, mode: RestoreMode) -> Result<u64> {
         if is_empty_and_open(file) {
             return Err(exit::coded(Code::InUse, format!("{} is open in a program; stop that first", file.display())));
         }
         if let Some(commit) = self.restored_before(url, file, mode) {
             return Ok(commit);
         }
-        let folders = Vec::from_iter(file.ancestors().skip(1).take_while(|folder| folder.starts_with(&self.root)));
-        for folder in folders.iter().filter(|folder| !folder.exists()) {
-            self.new_folders.entry(folder.to_path_buf()).or_default();
-        }
-        let parent = file.parent().unwrap_or(&self.root);
-        std::fs::create_dir_all(parent).with_context(|| format!("cannot create {}", parent.display()))?;
         let privacy = read_privacy_and_head(url, file, self.nodes.cloned())?;
+        let parent = file.parent().unwrap_or(&self.root);
+        let privacy = privacy.after(|original| self.create_folders(parent, original.directories()), file)?;
         let commit = self.download(url, file, mode)?;
         privacy.keep_journal_mode(file);
         privacy.keep_owner(file);
-        for (folder, access) in folders.into_iter().zip(privacy.folders()) {
-            self.new_folders.entry(folder.to_owned()).and_modify(|known| *known = known.or(Some(access)));
-        }
         Ok(commit)
     }
 
@@ -67,7 +76,7 @@ impl<'a> Members<'a> {
         Ok(restored?.lsn)
     }
 
-    /// The commit, if the file is exactly what this restore would write, as after an interrupted one.
+    /// The commit, if an earlier restore has written exactly what this one would. It finishes that one.
     fn restored_before(&self, url: &str, file: &Path, mode: RestoreMode) -> Option<u64> {
         let has_journal = ["-wal", "-journal"].iter().any(|suffix| Layout::of(file).sidecar(suffix).exists());
         if file.metadata().ok()?.len() == 0 || has_journal || captured::is_captured(file) {
@@ -77,18 +86,16 @@ impl<'a> Members<'a> {
         let copy = scratch.path().join("copy.db");
         let privacy = read_privacy_and_head(url, &copy, self.nodes.cloned()).ok()?;
         let commit = self.download(url, &copy, mode).ok()?;
-        privacy.keep_journal_mode(&copy);
-        (hash(&copy)? == hash(file)?).then_some(commit)
-    }
-
-    /// Comes last and from the leaves up, so that root writes nothing in a folder that it has given away.
-    pub fn finish(self) {
-        // Any other user can only keep the target private. The files' own restore has set the modes below it.
-        let is_wanted = |folder: &Path| rustix::process::geteuid().is_root() || folder == self.root;
-        for (folder, access) in self.new_folders.iter().rev().filter(|(folder, _)| is_wanted(folder)) {
-            // It sets the mode even if it cannot set the owner.
-            drop(access.map(|access| access.apply(folder)));
+        // The interruption may have come before the last two steps.
+        if hash(&copy)? == hash(file)? {
+            privacy.keep_journal_mode(file);
         }
+        privacy.keep_journal_mode(&copy);
+        let is_equal = hash(&copy)? == hash(file)?;
+        if is_equal && file.metadata().ok()?.uid() == ROOT {
+            privacy.keep_owner(file);
+        }
+        is_equal.then_some(commit)
     }
 }
 

@@ -186,6 +186,14 @@ fn restore_inside(arguments: &Arguments, url: &str, from: PathBuf, nodes: Option
     } else {
         (std::path::absolute(file.with_file_name("."))?, file.file_name())
     };
+    // The target is the path's own place, so its missing folders can get their stored owners and modes.
+    let target = std::path::absolute(root.join(to.unwrap_or_default()))?;
+    if target.ends_with(&from)
+        && target.parent().is_some_and(|folder| !folder.exists())
+        && let Some(top) = target.ancestors().nth(from.components().count())
+    {
+        return directory::restore(url, selection, &only, top, nodes, *json);
+    }
     let renamed = Selector::Renamed { to: to.unwrap_or_default().into(), from };
     directory::restore(url, Selection { only: renamed, ..selection }, &only, &root, nodes, *json)
 }

@@ -20,7 +20,7 @@ use crate::files::entry::{Chunk, Kind};
 use crate::files::local::disk::{Disk, stat_of};
 use crate::files::local::folder::{Record, Status};
 use crate::files::local::index::Index;
-use crate::files::local::install::Install;
+use crate::files::local::install::{Install, UNFINISHED_FOLDER_MODE};
 use crate::files::local::plan::Finding;
 use crate::files::losses;
 use crate::files::name::Name;
@@ -30,9 +30,12 @@ use crate::files::survey::Survey;
 use crate::files::system::{now_ms, random};
 use crate::platform::sync_file_system;
 use crate::tree::exclude::is_excluded;
-use highwater_sqlite::capture::{CatalogStream, DirectoryStream, Event, Options};
+use highwater_sqlite::capture::{CatalogStream, DirectoryStream, Event, Options, create_directories};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
+use std::fs::Permissions;
+use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, channel};
@@ -266,7 +269,9 @@ impl Stored {
             self.hand_over_damage(None);
             return Ok(report);
         }
-        std::fs::create_dir_all(root).map_err(Error::io(format!("cannot create {}", root.display())))?;
+        let is_stored_folder = |name: &Name| only.destination(name.path()).is_some_and(|it| it.as_os_str().is_empty());
+        create_target(root, self.catalog.entries.keys().any(is_stored_folder))
+            .map_err(Error::io(format!("cannot create {}", root.display())))?;
         let mut missing = Vec::new();
         let with_folders =
             BTreeSet::from_iter(self.catalog.entries.keys().filter(|it| is_wanted(it)).flat_map(Name::ancestors));
@@ -373,6 +378,16 @@ impl Stored {
         self.hand_over_damage(root);
         Ok(report)
     }
+}
+
+/// A target that stands for a stored folder gets its attributes last, like the folders in it.
+fn create_target(root: &Path, is_stored_folder: bool) -> io::Result<()> {
+    let is_new = !root.exists();
+    create_directories(root)?;
+    if is_new && is_stored_folder {
+        std::fs::set_permissions(root, Permissions::from_mode(UNFINISHED_FOLDER_MODE))?;
+    }
+    Ok(())
 }
 
 /// Removes what an interrupted restore has left of the paths that are still `missing`.

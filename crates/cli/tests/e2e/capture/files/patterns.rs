@@ -527,3 +527,14 @@ fn a_stored_folder_that_is_empty_stays_without_its_contents() {
         wait_for("the verdict", || says("except those that --exclude leaves out").then_some(()));
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_pattern_for_folders_at_any_depth_warns_of_a_file() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/users/cache", "tea");
+    let start = place.run("protect --files URL data/ --exclude '**/cache/' -- true");
+    start.fails(0, &["leaves out files too", "`--exclude 'data/**/cache/'`"]);
+    place.run("protect --files URL data/ --exclude 'data/**/cache/' -- true").ok();
+    assert_eq!(listed(&place, "URL"), "users users/cache");
+}

@@ -4,7 +4,7 @@ use super::verbs::album;
 use super::{read, tree, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, insert};
+use crate::capture::site::{CREATE, compile_faults, insert};
 use crate::content::stock_write;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -83,6 +83,10 @@ fn a_restore_sets_the_mode_only_of_folders_that_are_not_in_use() {
     assert_eq!(read(&place, "data/media/a").unwrap(), "tea");
     assert_eq!(["data/media", "data/keys"].map(mode), [0o777, 0o700]);
 
+    fs::remove_dir_all(place.path("data/media")).unwrap();
+    place.run("restore URL/media/a data/media/a").ok();
+    assert_eq!(mode("data/media"), 0o750);
+
     write(&place, "used/media/b", "cake");
     set_mode("used/media", 0o777);
     fs::create_dir(place.path("used/keys")).unwrap();
@@ -128,6 +132,8 @@ fn a_restored_directory_belongs_to_its_program_and_stays_private() {
         place.run("restore URL new/").ok();
         let [original, restored] = ["data", "new"].map(|root| names.map(|name| access(&format!("{root}/{name}"))));
         assert_eq!(original, restored);
+        place.run("restore URL/tenant data/more/tenant").ok();
+        assert_eq!(["data/more", "data/more/tenant"].map(|name| access(name).0), [user; 2]);
         place.run("restore URL/tenant/a.db data/copy.db").ok();
         assert_eq!(["data/copy.db", "data/copy.db-highwater/meta"].map(|name| access(name).0), [user; 2]);
     }
@@ -156,4 +162,29 @@ fn an_empty_database_that_a_program_has_open_is_not_replaced_silently() {
     place.run("restore URL used/").fails(6, &["in_use"]);
     assert_eq!(read(&place, "used/app.db").unwrap(), "");
     place.run("restore URL/app.db used/app.db").fails(0, &["restart it"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_killed_restore_that_is_repeated_gives_every_folder_its_mode() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/media/a", "tea");
+    fs::create_dir(place.path("data/tenant")).unwrap();
+    let names = ["", "media", "tenant"];
+    for name in names {
+        fs::set_permissions(place.path("data").join(name), Permissions::from_mode(0o710)).unwrap();
+    }
+    place.sql("--files URL data/", "data/tenant/a.db", CREATE).ok();
+    let library = compile_faults(place.path("faults.so"));
+    let is_killed = |point: &usize| {
+        let line = format!("restore URL {point}/");
+        let first =
+            place.command(&line).env("LD_PRELOAD", &library).env("KILL_AT", point.to_string()).output().unwrap();
+        let repeated = place.run(&line);
+        assert_eq!(repeated.status, 0, "{point}: {}", repeated.stderr);
+        let mode = |name| fs::metadata(place.path(&point.to_string()).join(name)).unwrap().mode() & 0o7777;
+        assert_eq!(names.map(mode), [0o710; 3], "{point}");
+        !first.status.success()
+    };
+    assert!((1..).take_while(is_killed).count() > 0);
 }

@@ -15,7 +15,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 pub(super) struct Privacy {
     before: Mode,
     original: Original,
-    /// An empty file passes its own owner on.
+    /// An empty file passes its own owner and mode on.
     has_placeholder: bool,
 }
 
@@ -38,12 +38,12 @@ impl Privacy {
         Self { before, original, has_placeholder: file.exists() }
     }
 
-    /// Root's copy would be read-only to the program.
-    pub fn keep_owner(&self, file: &Path) {
+    /// The program could not write to a copy that is root's, or whose mode the umask has narrowed.
+    pub fn keep_access(&self, file: &Path) {
         if !self.has_placeholder
-            && let Err(error) = self.original.restore_owner(file)
+            && let Err(error) = self.original.restore_access(file)
         {
-            eprintln!("highwater: warning: {} does not get its owner back: {error}", file.display());
+            eprintln!("highwater: warning: {} does not get its owner and mode back: {error}", file.display());
         }
     }
 

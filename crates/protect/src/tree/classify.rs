@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 const MAGIC: &[u8] = b"SQLite format 3\0";
 /// The fourth byte gives the byte order. Source: SQLite, "Database File Format", section 4.1.
 const WAL_MAGIC: &[u8] = &[0x37, 0x7f, 0x06];
+/// Source: the same, section 3.
+const JOURNAL_MAGIC: &[u8] = &[0xd9, 0xd5, 0x05, 0xf9];
 pub(super) const HEADER_BYTES: usize = 100;
 pub(super) const PAGE_BYTES_MIN: u64 = 512;
 /// Offsets of header fields. Source: the same, section 1.3.
@@ -109,6 +111,12 @@ pub(super) fn content(files: &impl Files, path: &Path) -> io::Result<Option<Unco
     });
     let has_frames = || files.head(&wal, WAL_MAGIC.len()).is_ok_and(|wal| wal.bytes == WAL_MAGIC);
     Ok(if content == Some(Uncovered::Plain) && has_frames() { Some(Uncovered::Encrypted) } else { content })
+}
+
+/// Whether it begins like a `-wal` or a `-journal` that SQLite would apply.
+pub(crate) fn is_live_journal(files: &impl Files, path: &Path) -> bool {
+    let has_magic = |start: &[u8]| start.starts_with(WAL_MAGIC) || start == JOURNAL_MAGIC;
+    files.head(path, JOURNAL_MAGIC.len()).is_ok_and(|head| has_magic(&head.bytes))
 }
 
 pub(crate) fn is_database(files: &impl Files, path: &Path) -> bool {

@@ -44,9 +44,10 @@ pub(super) fn restore(url: &str, file: &Path, mode: RestoreMode, client: Connect
     if mode != RestoreMode::Bound {
         privacy.keep_journal_mode(file);
     }
-    let is_in_users_folder = file.parent().and_then(|it| it.metadata().ok()).is_some_and(|it| it.uid() != ROOT);
-    if is_in_users_folder || captured::is_captured(file) {
-        privacy.keep_owner(file);
+    let folder_owner = file.parent().and_then(|folder| folder.metadata().ok()).map(|folder| folder.uid());
+    let is_for_other_user = rustix::process::geteuid().is_root() && folder_owner.is_some_and(|owner| owner != ROOT);
+    if is_for_other_user || captured::is_captured(file) {
+        privacy.keep_access(file);
     }
     if is_open {
         eprintln!(

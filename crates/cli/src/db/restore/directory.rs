@@ -43,7 +43,12 @@ pub(super) fn restore(
     let members = Members::new(root, access.filter(|_| is_whole_root), nodes)?;
     let mut results = Vec::new();
     let (mut failed, mut newer) = (0, 0);
-    let leave_out = |name: &str| eprintln!("highwater: {name} is left out, because it had no commit yet");
+    let leave_out = |name: &str| {
+        let was_file = stored.as_ref().is_some_and(|files| files.paths().any(|path| path == Path::new(name)));
+        if !was_file {
+            eprintln!("highwater: {name} is left out, because it had no commit yet");
+        }
+    };
     for entry in &mut selected {
         let (name, database) = &*entry;
         let file = std::path::absolute(root.join(only.destination(name.as_ref()).unwrap_or_default()))?;
@@ -84,7 +89,8 @@ pub(super) fn restore(
         members.create_root()?;
     }
     let report = stored.map(|stored| stored.restore_selected(root, &only, &databases)).transpose().map_err(failure)?;
-    let has_captured_name = databases.iter().any(|name| captured::is_captured(&root.join(name)));
+    let mut destinations = selected.iter().filter_map(|(name, _)| only.destination(name.as_ref()));
+    let has_captured_name = destinations.any(|path| captured::is_captured(&root.join(path)));
     let is_live = has_captured_name || highwater_protect::files::Status::of(root).is_some();
     let has_failure = failed > 0 || report.as_ref().is_some_and(|it| !it.problems.is_empty());
     let will_be_set_aside = has_captured_name && at.is_some();

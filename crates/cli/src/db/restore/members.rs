@@ -61,7 +61,7 @@ impl<'a> Members<'a> {
         let privacy = privacy.after(|original| self.create_folders(parent, original.directories()), file)?;
         let commit = self.download(url, file, mode)?;
         privacy.keep_journal_mode(file);
-        privacy.keep_owner(file);
+        privacy.keep_access(file);
         Ok(commit)
     }
 
@@ -93,7 +93,7 @@ impl<'a> Members<'a> {
         privacy.keep_journal_mode(&copy);
         let is_equal = hash(&copy)? == hash(file)?;
         if is_equal && file.metadata().ok()?.uid() == ROOT {
-            privacy.keep_owner(file);
+            privacy.keep_access(file);
         }
         is_equal.then_some(commit)
     }

@@ -29,7 +29,9 @@ use crate::files::store::transfer;
 use crate::files::survey::Survey;
 use crate::files::system::{now_ms, random};
 use crate::platform::sync_file_system;
+use crate::tree::classify::is_live_journal;
 use crate::tree::exclude::is_excluded;
+use crate::tree::files::OsFiles;
 use highwater_sqlite::capture::{CatalogStream, DirectoryStream, Event, Options, create_directories};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet, HashSet, VecDeque};
@@ -290,7 +292,13 @@ impl Stored {
                     report.problems.insert(name.to_string(), "it exists with other contents, and stays".to_owned());
                 }
                 Ok(Some(stat)) if stat.kind != Kind::Directory || self.kept_folders.contains(name) => {}
-                _ => missing.push((name.clone(), entry)),
+                _ => match self.foreign_journal(&disk, stored, name) {
+                    Some(journal) => {
+                        let why = format!("SQLite would apply the leftover {journal} to it; move that away first");
+                        report.problems.insert(name.to_string(), why);
+                    }
+                    None => missing.push((name.clone(), entry)),
+                },
             }
         }
         remove_unfinished_downloads(&disk, missing.iter().map(|(name, _)| name));
@@ -300,6 +308,13 @@ impl Stored {
         report.problems.extend(failures.into_iter().map(|(name, why)| (name.to_string(), why)));
         self.hand_over_damage(None);
         Ok(report)
+    }
+
+    /// A `-wal` or a `-journal` beside `target` that is not stored with the file. That file may be a database.
+    fn foreign_journal(&self, disk: &Disk, stored: &Name, target: &Name) -> Option<Name> {
+        let beside = stored.sidecars().into_iter().zip(target.sidecars());
+        let mut foreign = beside.filter(|(stored, _)| !self.catalog.entries.contains_key(stored));
+        foreign.find(|(_, here)| is_live_journal(&OsFiles::default(), &disk.path(here))).map(|(_, here)| here)
     }
 
     fn hand_over_damage(&self, root: Option<&Path>) {

@@ -344,21 +344,26 @@ impl Original {
         remove_padding(&copy)
     }
 
-    /// Gives a new copy the owner that a start would give it. Only root can.
+    /// Gives a new copy the mode and the owner that a start would give it, as far as this user can.
     /// # Errors
     /// The copy cannot be opened.
-    pub fn restore_owner(&self, copy: &Path) -> io::Result<()> {
+    pub fn restore_access(&self, copy: &Path) -> io::Result<()> {
         let layout = Layout::of(copy);
-        let (own, directory) = (Access::own(DEFAULT_MODE), layout.parent().metadata()?);
+        let directory = layout.parent().metadata()?;
+        let is_shared = |mode: u32| mode & STICKY_AND_SHARED == STICKY_AND_SHARED;
         // In a folder such as `/tmp`, Linux may refuse even root a file that is another user's.
-        if own.uid != ROOT || directory.mode() & STICKY_AND_SHARED == STICKY_AND_SHARED {
+        if is_shared(directory.mode()) && !self.directories().next().is_some_and(|own| is_shared(own.0.mode)) {
             return Ok(());
         }
-        let owner = self.0.as_ref().map_or(own, |record| record.file).adapted_to(&directory);
+        let file = fs::File::options().read(true).custom_flags(libc::O_NOFOLLOW).open(&layout.database)?;
+        let own = Access::own(file.metadata()?.mode());
+        let recorded = self.0.as_ref().map_or(own, |record| record.file);
+        let access = if own.uid == ROOT { recorded.adapted_to(&directory) } else { recorded };
         if layout.meta.exists() {
-            owner.claim_tree(&layout.folder)?;
+            access.claim_tree(&layout.folder)?;
         }
-        owner.claim_tree(&layout.database)
+        access.apply(&file);
+        Ok(())
     }
 
     /// Those of the file's own folder, and of each one above it in its protected directory.

@@ -4,7 +4,7 @@ use super::verbs::album;
 use super::{read, tree, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, compile_faults, insert};
+use crate::capture::site::{CREATE, compile_faults, insert, write_unclosed};
 use crate::content::stock_write;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
@@ -124,6 +124,7 @@ fn a_restored_directory_belongs_to_its_program_and_stays_private() {
         fs::create_dir_all(place.path("data/tenant")).unwrap();
         stock_write(&place.path("data/tenant/a.db"), CREATE);
         fs::set_permissions(place.path("data"), Permissions::from_mode(0o700)).unwrap();
+        fs::set_permissions(place.path("data/tenant/a.db"), Permissions::from_mode(0o660)).unwrap();
         let names = ["", "tenant", "tenant/a.db"];
         for name in names {
             chown(place.path("data").join(name), Some(user), None).unwrap();
@@ -187,4 +188,20 @@ fn a_killed_restore_that_is_repeated_gives_every_folder_its_mode() {
         !first.status.success()
     };
     assert!((1..).take_while(is_killed).count() > 0);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn no_stored_file_is_restored_beside_another_databases_wal() {
+    let (place, _) = album(Kind::Folder);
+    stock_write(&place.path("template.db"), CREATE);
+    place.run("protect URL data/ -- cp template.db data/tenant.db").ok();
+    assert!(place.run("ls URL/tenant.db").ok().contains("0 databases and 1 file"));
+    write(&place, "used/b.jpg-journal", "a diary");
+    write_unclosed(&place.path("used/tenant.db"), "PRAGMA journal_mode=WAL; CREATE TABLE other (n)");
+    fs::remove_file(place.path("used/tenant.db")).unwrap();
+    for arguments in ["URL used/", "URL/tenant.db used/tenant.db"] {
+        place.run(&format!("restore {arguments}")).fails(6, &["leftover tenant.db-wal"]);
+        assert!(!place.path("used/tenant.db").exists() && place.path("used/b.jpg").exists());
+    }
 }

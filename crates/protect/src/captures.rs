@@ -239,6 +239,9 @@ impl Captures {
         let began = Instant::now();
         while let Some(left) = DirectoryStream::REPORT_INTERVAL.checked_sub(began.elapsed()) {
             self.record_renames_for(left.min(HANDOVER_POLL));
+            if self.roster.as_ref().is_some_and(|roster| roster.locked().has_stored_adoption(Some(files))) {
+                self.record_members(|_| false);
+            }
             if let Some(id) = files.handover_id()
                 && self.ownerships[0].last_record().is_some_and(|record| record.handover == Some(id))
             {

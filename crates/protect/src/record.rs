@@ -57,8 +57,11 @@ pub(crate) fn describe_unrecorded_loss(url: &str, member: &str) -> String {
 
 /// Why the directory as a whole is not protected.
 pub(crate) fn condition(url: &str, record: &WriterRecord) -> Option<Condition> {
-    let loss = record.lost.first().map(|member| Condition::coded(Code::DatabaseMissing, describe_loss(url, member)));
-    unfinished_rollback(url, record).or(loss)
+    unfinished_rollback(url, record).or_else(|| loss(url, record))
+}
+
+pub(crate) fn loss(url: &str, record: &WriterRecord) -> Option<Condition> {
+    record.lost.first().map(|member| Condition::coded(Code::DatabaseMissing, describe_loss(url, member)))
 }
 
 /// Why the stored directory is a mix of two states, if it is.
@@ -67,10 +70,14 @@ pub fn unfinished_rollback(url: &str, record: &WriterRecord) -> Option<Condition
     let rollback = record.rollback.as_ref().filter(|rollback| !rollback.finished)?;
     let time = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(rollback.at_ms));
     let target = format!("{}{}", quoted(url), key_flag(url));
+    let (what, remedy) = if rollback.is_adoption {
+        ("a start with --adopt has not been stored whole, so only a part of the directory may be adopted", "undo")
+    } else {
+        ("a rollback was interrupted, so only a part of the directory may have gone back", "finish")
+    };
     let text = format!(
-        "a rollback was interrupted, so only a part of the directory may have gone back. To keep it as it is, run \
-         `highwater db dismiss {target}`. To finish it, which also undoes any later write, run `highwater db rollback \
-         {target} --at {time}`"
+        "{what}. To keep it as it is, run `highwater db dismiss {target}`. To {remedy} it, which also undoes any later \
+         write, run `highwater db rollback {target} --at {time}`"
     );
     Some(Condition::coded(Code::RollbackUnfinished, text))
 }

@@ -3,7 +3,7 @@
 use crate::error::Result;
 use crate::files::{Running, request_repair};
 use crate::inventory::DirectoryRecord;
-use crate::member::Registry;
+use crate::member::{Database, Registry};
 use crate::ownership::Ownership;
 use crate::record::{self, FILES};
 use highwater_base::Lock as _;
@@ -27,11 +27,25 @@ pub(crate) struct Roster {
     read_at: Option<Instant>,
     /// The last record that was read whole.
     intact: Option<WriterRecord>,
+    /// The commits with which an adoption is stored, until the record no longer shows it.
+    adopted: Option<Vec<(Arc<Database>, u64)>>,
 }
 
 impl Roster {
     pub fn new(ownership: Arc<Ownership>, registry: Arc<Registry>, recorded: BTreeSet<String>) -> Self {
-        Self { ownership, registry, recorded, access: None, read_at: None, intact: None }
+        Self { ownership, registry, recorded, access: None, read_at: None, intact: None, adopted: None }
+    }
+
+    /// Ends the record's adoption once all that the start has found is stored.
+    pub fn await_adoption(&mut self) {
+        let databases = self.registry.databases.locked();
+        self.adopted = Some(databases.iter().map(|it| (it.clone(), it.capture.logged_commit())).collect());
+    }
+
+    pub fn has_stored_adoption(&self, files: Option<&Running>) -> bool {
+        let is_stored = |(database, commit): &(Arc<Database>, u64)| database.capture.acknowledged_commit() >= *commit;
+        self.adopted.as_ref().is_some_and(|adopted| adopted.iter().all(is_stored))
+            && files.is_some_and(Running::has_cut)
     }
 
     pub fn is_read_due(&self) -> bool {
@@ -48,7 +62,8 @@ impl Roster {
         }
         let root = files.map(|files| &files.barrier().disk.root).filter(|root| root.exists());
         let access = root.map_or(self.access, |root| DirectoryAccess::of(root));
-        if members == self.recorded && access == self.access && !must_read {
+        let ends_adoption = self.has_stored_adoption(files);
+        if members == self.recorded && access == self.access && !must_read && !ends_adoption {
             return;
         }
         let updated = self.ownership.update_record(Duration::ZERO, |record| {
@@ -56,6 +71,7 @@ impl Roster {
             if record.host.is_some() {
                 record.members = &(&record.members | &(&members - &self.recorded)) - &(&self.recorded - &members);
                 record.access = access;
+                record.rollback.take_if(|it| ends_adoption && it.is_adoption && !it.restarted);
             }
         });
         match updated.and_then(|record| self.repair(record, &members)) {
@@ -64,6 +80,7 @@ impl Roster {
             Err(_) => {}
             Ok(record) => self.follow(&record, files),
         }
+        self.adopted.take_if(|_| ends_adoption);
         self.recorded = members;
         self.access = access;
         self.read_at = Some(Instant::now());
@@ -94,7 +111,11 @@ impl Roster {
         if record.host.is_some() {
             self.intact = Some(record.clone());
         }
-        let condition = record::condition(&self.ownership.url, record);
+        let condition = if self.adopted.is_some() {
+            record::loss(&self.ownership.url, record)
+        } else {
+            record::condition(&self.ownership.url, record)
+        };
         let before = std::mem::replace(&mut *self.registry.whole_condition.locked(), condition.clone());
         if before != condition {
             for database in self.registry.databases.locked().clone() {

@@ -54,7 +54,7 @@ fn dismiss_in_record(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
         println!("{url} no longer reports its {}", counted(lost.len(), "lost member"));
     }
     if rollback.is_some() {
-        println!("{url} stays as the interrupted rollback has left it");
+        println!("{url} stays as the interrupted command has left it");
     }
     println!("a running `protect` notices that within about a minute");
     Ok(true)

@@ -131,7 +131,7 @@ impl Selection {
             access: record.access,
         };
         if at.is_none() && record::unfinished_rollback(url, &record).is_some() {
-            selection.doubt = Some("the directory is in the middle of a rollback");
+            selection.doubt = Some("the directory is in the middle of a rollback or an adoption");
         }
         if let Some(at) = at {
             whole::warn_if_mixed(&record, at);

@@ -16,7 +16,7 @@ use highwater_client::backend::Remote;
 use highwater_client::code::{Code, Coded as _};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::{
-    DirectoryStream, Options, StreamEnd, WriterRecord, WriterStream, host_name, key_flag, quoted,
+    DirectoryStream, Options, RollbackRecord, StreamEnd, WriterRecord, WriterStream, host_name, key_flag, quoted,
 };
 use std::collections::BTreeSet;
 use std::sync::atomic::AtomicBool;
@@ -83,6 +83,8 @@ struct State {
     inherited: Option<Mark>,
     /// The databases that this run is uploading for the first time.
     transfers: BTreeSet<String>,
+    /// Replaces the record's `rollback`.
+    adoption: Option<RollbackRecord>,
     /// The URL has admitted this run, so its claims need no further check.
     has_entered: bool,
     has_database: bool,
@@ -252,6 +254,11 @@ impl Ownership {
         }
     }
 
+    /// Has [`Self::enter`] record this state of an adoption.
+    pub fn set_adoption(&self, adoption: RollbackRecord) {
+        self.state.locked().adoption = Some(adoption);
+    }
+
     /// Like [`Self::enter`], when every database is ready. An outage leaves it to the first claim.
     pub fn enter_at_start(&self) -> Result<()> {
         let state = self.state.locked();
@@ -286,6 +293,7 @@ impl Ownership {
         if let Some(rollback) = &mut record.rollback {
             rollback.restarted = rollback.finished;
         }
+        record.rollback = state.adoption.clone().or(record.rollback);
         record.part = state.is_part.unwrap_or(before.part);
         if state.inherited.is_none() {
             record.deployment.clone_from(&self.deployment);

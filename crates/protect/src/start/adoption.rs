@@ -1,12 +1,15 @@
 //! Notices a start with `--adopt` that was interrupted. Its databases are adopted one at a time, and the files last, so
 //! an ordinary start would keep some of this disk's and restore the rest.
+//!
+//! A mark on the disk covers the start. The URL's record covers the upload that follows, for every other disk.
 
 use crate::error::{Error, Result};
-use crate::files::{now_ms, show_time};
+use crate::files::{Opening, now_ms, show_time};
 use crate::member::Directory;
+use crate::ownership::Ownership;
 use crate::tree::classify::{CAPTURE_SUFFIX, with_suffix};
 use highwater_client::code::Code;
-use highwater_sqlite::capture::{Condition, key_flag, quoted};
+use highwater_sqlite::capture::{Condition, RollbackRecord, WriterRecord, key_flag, quoted};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -64,4 +67,23 @@ pub(super) fn refuse_if_interrupted(databases: &BTreeSet<PathBuf>, directory: &D
         key_flag(url)
     );
     Err(Error::Capture(Condition::coded(Code::Undecided, text)))
+}
+
+/// Has the URL's record show an adoption until it is stored. Returns whether this run is the one that stores it.
+pub(super) fn record(record: &WriterRecord, files: Option<&Opening>, is_adopting: bool, ownership: &Ownership) -> bool {
+    let earlier = record.rollback.clone().filter(|it| it.is_adoption);
+    let wrote_last = files.is_some_and(Opening::wrote_last);
+    // The disk that wrote last has nothing to mix with.
+    if is_adopting && files.is_some_and(Opening::has_stored_files) && (!wrote_last || earlier.is_some()) {
+        let mut adoption = RollbackRecord::default();
+        adoption.is_adoption = true;
+        adoption.at_ms = earlier.filter(|it| !it.restarted).map_or_else(now_ms, |it| it.at_ms);
+        ownership.set_adoption(adoption);
+        return true;
+    }
+    let Some(mut earlier) = earlier else { return false };
+    earlier.restarted |= !wrote_last;
+    let is_own = !earlier.restarted;
+    ownership.set_adoption(earlier);
+    is_own
 }

@@ -8,7 +8,7 @@ use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
 use crate::files::{Disk, Opening, Remembered};
 use crate::inventory::{DirectoryRecord, last_exclusions};
-use crate::member::{Database, Directory};
+use crate::member::{Database, Directory, Named};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
@@ -19,7 +19,9 @@ use crate::tree::exclude::Exclusions;
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, names};
 use highwater_base::Lock as _;
-use highwater_sqlite::capture::{DirectoryStream, Started, WriterRecord, awaits_first_upload, create_directories};
+use highwater_sqlite::capture::{
+    DirectoryStream, Started, WriterRecord, awaits_first_upload, create_directories, holds_database,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::ReadDir;
@@ -141,6 +143,8 @@ impl DirectoryStart<'_> {
         let losses = self.find_losses(&record, &found.captured, &remembered);
         let has_lost_catalog = self.abandon_lost_catalog(&remembered);
         self.look_at_files(remembered, is_listed)?;
+        let is_adopting = start.config.options.adopt && !on_disk.is_empty();
+        let stores_adoption = adoption::record(&record, self.files.as_ref(), is_adopting, &directory.ownership);
         if let Some(opening) = self.files.as_mut().filter(|_| has_lost_catalog && !record.members.is_empty()) {
             // Only the record still shows which streams are those of deleted databases.
             let is_member = |file: &Path| record.members.contains(&*self.tree.relative(file).to_string_lossy());
@@ -240,7 +244,10 @@ impl DirectoryStart<'_> {
             warn_of_unrestored(start.launcher.registry.unrestored.get_or_init(|| self.find_unrestored()));
         }
         let recorded = &record.members & &self.stored;
-        let roster = Roster::new(directory.ownership.clone(), start.launcher.registry.clone(), recorded);
+        let mut roster = Roster::new(directory.ownership.clone(), start.launcher.registry.clone(), recorded);
+        if stores_adoption {
+            roster.await_adoption();
+        }
         Ok(Ready {
             stream: Some(stream),
             roster: Some(roster),
@@ -312,15 +319,21 @@ impl DirectoryStart<'_> {
         Ok(())
     }
 
-    /// The databases of which the URL has never heard.
+    /// The databases of which the URL has nothing.
     fn never_sent(&self, local: &BTreeSet<PathBuf>, record: &WriterRecord) -> BTreeSet<PathBuf> {
         let is_unsent = |file: &&PathBuf| {
             let name = self.tree.relative(file).to_string_lossy();
-            let is_known =
-                [&self.stored, &record.members, &record.transfers].iter().any(|names| names.contains(&*name));
-            !is_known && (!has_stream(&OsFiles::default(), file) || awaits_first_upload(file))
+            let is_recorded = record.members.contains(&*name) || record.transfers.contains(&*name);
+            let is_new = !is_recorded && (!has_stream(&OsFiles::default(), file) || awaits_first_upload(file));
+            is_new && (!self.stored.contains(&*name) || self.has_empty_stream(file))
         };
         local.iter().filter(is_unsent).cloned().collect()
+    }
+
+    /// A fenced run can still create the stream of a new database, but cannot claim it.
+    fn has_empty_stream(&self, file: &Path) -> bool {
+        let holds = |name: Named| holds_database(&name.url, &self.start.config.options);
+        self.directory.name(file).is_ok_and(|name| holds(name).is_ok_and(|holds| !holds))
     }
 
     /// Names the members of which nothing is stored, and returns for each whether this disk has it.
@@ -440,6 +453,8 @@ impl DirectoryStart<'_> {
         }
         later.retain(|file| !self.files.as_ref().is_some_and(|opening| opening.is_deleted(file)));
         later.retain(|file| !self.directory.is_alias(file) && !displaced.contains(file));
+        // An outdated disk's new database is about to be set aside.
+        later.retain(|file| !(file.exists() && self.has_empty_stream(file)));
         vacated::leave_out_renamed(&mut later, &record.renamed, self.directory, self.tree, self.start.launcher)?;
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));

@@ -3,7 +3,7 @@
 use crate::config::{Catalog, Config, IfEmpty};
 use crate::error::{Error, Result};
 use crate::ownership::Ownership;
-use crate::record::{unfinished_move, unfinished_rollback};
+use crate::record::unfinished_move;
 use highwater_sqlite::capture::WriterRecord;
 
 /// The command may still be running. It gives way at its next step, but can fail one attempt before that.
@@ -27,7 +27,7 @@ pub(super) fn finish_rollback(
     record: WriterRecord,
 ) -> Result<WriterRecord> {
     let url = &ownership.url;
-    if unfinished_rollback(url, &record).is_none() {
+    if record.rollback.as_ref().is_none_or(|rollback| rollback.finished || rollback.is_adoption) {
         return Ok(record);
     }
     for _ in 0..ROLLBACK_ATTEMPTS_MAX {

@@ -93,7 +93,7 @@ struct NotBegun;
 fn carry_out(mut plan: Plan<'_>, scratch: &Path, is_quiet: bool, attempts: u32) -> Result<Outcome> {
     let Plan { subject, at, nodes, .. } = plan;
     let mut mark = Mark::new(&subject.url, nodes);
-    let last = mark.read()?;
+    let last = mark.read()?.filter(|last| !last.is_adoption);
     let earlier = last.clone().filter(|earlier| earlier.at_ms == at.0);
     let fenced = fence(&mut plan, &mut mark, earlier.as_ref());
     let has_begun = attempts < ATTEMPTS_MAX || earlier.is_some_and(|earlier| !earlier.finished);

@@ -146,6 +146,11 @@ impl Opening {
         self.sets_commits_aside
     }
 
+    /// Until [`Self::choose_databases`], which may find that it is adopted.
+    pub fn wrote_last(&self) -> bool {
+        self.origin.wrote_last()
+    }
+
     /// Whether the directory has ever claimed this catalog.
     fn has_run(&self) -> bool {
         let incarnation = self.replay.as_ref().map(|replay| replay.store.incarnation.get());

@@ -81,6 +81,10 @@ pub struct RollbackRecord {
     /// When it finished. From its undo time until then, the directory was a mix of two states.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub finished_ms: Option<u64>,
+    /// It stands for a start with `--adopt` that is not wholly stored, and `at_ms` precedes that. `restarted` then says
+    /// that another disk has run since.
+    #[serde(rename = "adoption", skip_serializing_if = "std::ops::Not::not")]
+    pub is_adoption: bool,
 }
 
 /// The stored parts of a directory that are missing or corrupt.
@@ -193,6 +197,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-finished.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(record.rollback.as_ref().unwrap().finished_ms, Some(3_000));
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_an_adoption_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-adoption.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert!(record.rollback.as_ref().unwrap().is_adoption);
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -122,6 +122,9 @@ fn start_after_a_killed_adoption_has_one_whole_state() {
     replace_folder(&place.path("earlier"), &place.path("old"));
     let mut states = Vec::new();
     kill_at_each_write(&place, "protect --adopt URL old/ -- true", |point| {
+        let copy = format!("copy-{point}");
+        let is_reported = place.run(&format!("db restore URL {copy}/")).status == 6;
+        assert!(is_reported || [EARLIER, LATER].contains(&&*state(&place, &copy)), "{point}");
         let start = place.run("protect URL old/ -- true");
         if start.status != 0 {
             start.fails(1, &["--adopt was interrupted"]);
@@ -131,12 +134,31 @@ fn start_after_a_killed_adoption_has_one_whole_state() {
         let (state, has_added) = (state(&place, "old"), place.path("old/added").exists());
         assert_eq!(state, if has_added { LATER } else { EARLIER }, "{point}: {}", start.stderr);
         assert_eq!(place.path("old/added.db").exists(), has_added, "{point}: {}", start.stderr);
+        place.run(&format!("db restore URL finished-{point}/")).ok();
         states.push((state, start.status));
         replace_folder(&place.path("earlier"), &place.path("old"));
         true
     });
     states.dedup();
     assert!(states.ends_with(&[(EARLIER.to_owned(), 1), (EARLIER.to_owned(), 0)]), "{states:?}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn another_disk_reports_an_adoption_that_was_not_stored_whole() {
+    let (place, time) = place_with_history(Kind::Folder);
+    place.run(&format!("db restore URL earlier/ --at {time}")).ok();
+    replace_folder(&place.path("earlier"), &place.path("old"));
+    kill_at_each_write(&place, "protect --adopt URL old/ -- true", |_| {
+        replace_folder(&place.path("earlier"), &place.path("old"));
+        !place.run("ls URL deleted").stderr.contains("middle of")
+    });
+    place.run("protect URL new/ -- true").fails(0, &["--adopt has not been stored whole"]);
+    let again = place.run("protect URL new/ -- true");
+    let advice = again.fails(0, &["--adopt has not been stored whole"]).replace("db rollback", "db rollback --yes");
+    place.follow(&advice, "rollback").ok();
+    assert!(!place.run("protect URL new/ -- true").fails(0, &[]).contains("not protected"));
+    assert_eq!(state(&place, "new"), LATER);
 }
 
 #[test]

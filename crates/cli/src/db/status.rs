@@ -1,7 +1,7 @@
 //! `highwater db status`: shows a database's replication progress.
 
 use super::local::disk;
-use super::{captured, push};
+use super::{captured, held_push, push};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
@@ -20,6 +20,9 @@ use std::path::Path;
 /// Prints the status of `file` without changing anything.
 pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
     let disk = disk();
+    if held_push::root_of(file).is_some_and(|root| held_push::is_excluded(root, file)) {
+        eprintln!("highwater: --exclude has left out {} in the last run on its directory", file.display());
+    }
     if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
         let capture = CaptureStatus::of(file).unwrap_or_default();
         let directory = file.ancestors().find_map(|root| Some((root, highwater_protect::files::Status::of(root)?.url)));

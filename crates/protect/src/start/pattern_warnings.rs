@@ -23,6 +23,17 @@ pub(super) fn warn_of_mistakes(pattern: &str, patterns: &[String], directory: &P
     }
     if further.iter().any(|reading| readings::is_root(reading)) {
         warn_of_root(pattern, directory);
+    } else if let Some(widest) = further.iter().min_by_key(|reading| reading.len()).filter(|_| further.len() > 1)
+        && pattern.starts_with(glob::ANY_FOLDERS)
+        && widest.contains(glob::WILDCARDS)
+    {
+        log!(
+            "warning: {} names {} itself too, so it leaves out /{widest}. If you mean only a folder inside, begin with \
+             the directory's own path, as in `{}`",
+            flag(pattern),
+            directory.display(),
+            flag(&directory.join(pattern).to_string_lossy())
+        );
     }
     if pattern.starts_with('!') {
         log!(

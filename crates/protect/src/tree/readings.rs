@@ -88,6 +88,10 @@ fn names_root(anchor: &Path, prefix: &[&str], roots: &[PathBuf], resolve: impl F
     if prefix.iter().all(|segment| segment.contains(WILDCARDS)) {
         return false;
     }
+    // `**/cache/**` means a folder inside, even if the directory itself lies in one of that name.
+    if prefix[0] == ANY_FOLDERS && prefix.last().is_some_and(|last| is_any_name(last)) {
+        return false;
+    }
     let (literal, wild) = prefix.split_at(prefix.iter().take_while(|segment| !segment.contains(WILDCARDS)).count());
     let leads_there =
         |rest: &Path| if wild.is_empty() { rest.as_os_str().is_empty() } else { path_matches(&wild.join("/"), rest) };
@@ -142,6 +146,8 @@ mod tests {
         }
         assert_eq!(readings("**/.env"), ["**/.env"]);
         assert_eq!(readings("**/data/.env"), ["**/data/.env", ".env"]);
+        assert_eq!(readings("**/app/**/*.db"), ["**/app/**/*.db"]);
+        assert_eq!(readings("**/app/*/*.db"), ["**/app/*/*.db"]);
         assert_eq!(readings("app/**/.env"), ["**/.env", "app/**/.env"]);
         assert_eq!(readings("data/cache/**"), ["cache/*"]);
         assert_eq!(readings("data/*/"), ["*/"]);

@@ -193,6 +193,7 @@ fn an_excluded_folder_is_not_called_protected() {
         let _running = place.sidecar(&format!("--files --exclude '{pattern}' URL data/"));
         wait_for("the verdict", || (place.run("status data/media --check").status == 0).then_some(()));
         place.run("status data/private --check").fails(5, &["--exclude leaves out"]);
+        place.run("status data/private/p.db").fails(3, &["--exclude has left out"]);
         assert!(place.run("status data --check").ok().contains("except those that --exclude leaves out"));
         place.run("db retention data/media 90d").fails(0, &["warning", "whole protected directory"]);
     }
@@ -537,4 +538,20 @@ fn a_pattern_for_folders_at_any_depth_warns_of_a_file() {
     start.fails(0, &["leaves out files too", "`--exclude 'data/**/cache/'`"]);
     place.run("protect --files URL data/ --exclude 'data/**/cache/' -- true").ok();
     assert_eq!(listed(&place, "URL"), "users users/cache");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_folder_at_any_depth_is_not_taken_for_one_above_the_directory() {
+    let place = Place::new(Kind::Folder);
+    for name in ["a.json", "cache/b.json"] {
+        write(&place, &format!("cache/shop/{name}"), "tea");
+    }
+    place.run("protect --files URL cache/shop/ --exclude '**/cache/**/*.json' -- true").ok();
+    assert_eq!(listed(&place, "URL"), "a.json cache");
+
+    let start = |pattern| place.run(&format!("protect --quiet --files URL-2 cache/ --exclude '{pattern}' -- true"));
+    start("**/cache/**/*.json").fails(0, &["leaves out /**/*.json", "`--exclude 'cache/**/cache/**/*.json'`"]);
+    start("cache/**/cache/**/*.json").ok();
+    assert_eq!(listed(&place, "URL-2"), "shop shop/a.json shop/cache");
 }

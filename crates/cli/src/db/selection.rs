@@ -271,8 +271,8 @@ pub(super) fn split<'a>(url: &'a str, nodes: Option<&Nodes>) -> Option<(&'a str,
     Some((directory, OsString::from_vec(percent_decode_str(rest).collect()).into()))
 }
 
-/// Like [`split`], if that path is an ordinary file or a link at this time. A database that has had its name keeps its
-/// stream at `url`, and must not pass for it.
+/// Like [`split`], if that path is among the other files at this time. A database that has had its name keeps its stream
+/// at `url`, and must not pass for it. If nothing has taken that name, it warns.
 pub(super) fn stored_as_file<'a>(
     url: &'a str,
     at: Option<Millis>,
@@ -288,8 +288,16 @@ pub(super) fn stored_as_file<'a>(
     if let Some(time) = at {
         stored = stored.at(time.0).ok()??.0;
     }
-    let first = stored.list(&Selector::Path(path.clone())).next()?;
-    (first.kind != PathKind::Folder && path == Path::new(&first.path)).then_some((directory, path))
+    let is_deleted = stored.is_deleted(&path.to_string_lossy());
+    let Some(first) = stored.list(&Selector::Path(path.clone())).next() else {
+        if is_deleted {
+            eprintln!("highwater: warning: {} was deleted or renamed, and only its history is left", path.display());
+        }
+        return None;
+    };
+    // Any other folder may be a protected directory of its own.
+    let is_hidden = first.kind != PathKind::Folder || is_deleted;
+    (is_hidden && path == Path::new(&first.path)).then_some((directory, path))
 }
 
 /// Whether one database has the name of another's folder.

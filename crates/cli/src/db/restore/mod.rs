@@ -48,11 +48,12 @@ pub struct Arguments {
 
 pub(super) fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     let url = &arguments.url;
-    let may_name_file = arguments.commit.is_none() && arguments.only.is_none();
+    let find = || if arguments.commit.is_none() { selection::stored_as_file(url, arguments.at, nodes) } else { None };
     // Side by side, because each takes round trips.
     let stored_file = std::thread::scope(|scope| {
-        let search = may_name_file.then(|| scope.spawn(|| selection::stored_as_file(url, arguments.at, nodes)));
-        holder::of(url, None).contact().map(|_| search.and_then(|search| search.join().ok()?))
+        let search = std::thread::Builder::new().spawn_scoped(scope, find);
+        let contact = holder::of(url, None).contact();
+        contact.map(|_| search.map_or_else(|_| find(), |search| search.join().expect("the search does not panic")))
     })?;
     let restored = match stored_file {
         Some((above, path)) => restore_inside(arguments, above, path, nodes),

@@ -253,7 +253,8 @@ fn one_command_restores_a_directory_to_a_time() {
     highwater(["db", "restore", &site.url, &target, "--at", &before]).ok();
     assert_eq!(["before/a.db", "before/t/b.db"].map(|name| rows(&site, name)), ["1", "1"]);
     assert!(!site.path("before/later.db").exists());
-    highwater(["db", "restore", &site.url, &target]).fails(6, &["2 of 3"]);
+    // `t/b.db` has not changed since.
+    highwater(["db", "restore", &site.url, &target]).fails(6, &["a.db already exists", "1 of 3"]);
 }
 
 #[test]

@@ -251,6 +251,7 @@ fn the_url_of_a_file_does_not_give_the_database_that_had_its_name() {
         let (place, before) = album(kind);
         stock_write(&place.path("data/other.db"), CREATE);
         place.run("protect URL data/ -- rm data/app.db").ok();
+        place.run("restore URL/app.db last.db").fails(0, &["app.db was deleted or renamed"]);
         place.run("protect URL data/ -- cp data/b.jpg data/app.db").ok();
         let now = rfc3339::format(highwater_disk::SystemClock::new().wall());
         for (target, flag) in [("latest", String::new()), ("now", format!("--at {now}"))] {
@@ -261,5 +262,12 @@ fn the_url_of_a_file_does_not_give_the_database_that_had_its_name() {
         assert_eq!(stock(&place.path("old.db"), ROWS), "1\n");
         assert!(place.run("ls URL/app.db").ok().contains("0 databases and 1 file"));
         assert!(place.run("db history URL/app.db").ok().contains("deleted"));
+
+        place.run("protect URL data/ -- sh -c 'rm data/app.db; cp -r data/media data/app.db'").ok();
+        for (target, arguments) in [("one", "URL/app.db one"), ("two", "URL/app.db/ two/ --only a.txt")] {
+            place.run(&format!("restore {arguments}")).ok();
+            assert_eq!(read(&place, &format!("{target}/a.txt")).unwrap(), "second");
+        }
+        assert!(place.run("ls URL/app.db").ok().contains("app.db/a.txt"));
     }
 }

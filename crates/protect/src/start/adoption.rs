@@ -13,6 +13,7 @@ use highwater_sqlite::capture::{Condition, RollbackRecord, WriterRecord, key_fla
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 /// In the capture folder of each database. It holds the Unix milliseconds before the adoption.
@@ -38,7 +39,8 @@ pub(super) fn begin(databases: &BTreeSet<PathBuf>) -> Result<()> {
 
 fn write_durably(mark: &Path, text: &str) -> io::Result<()> {
     // In place, so that an interrupted repetition keeps the mark.
-    let mut file = File::options().write(true).create(true).truncate(false).open(mark)?;
+    let mut file =
+        File::options().write(true).create(true).truncate(false).custom_flags(libc::O_NOFOLLOW).open(mark)?;
     file.write_all(text.as_bytes())?;
     file.sync_all()?;
     File::open(mark.with_file_name("."))?.sync_all()

@@ -103,8 +103,8 @@ impl DirectoryStart<'_> {
         let remembered = Remembered::load(&directory.root);
         let mut found = self.tree.scan(&|file| named.contains(file) || remembered.is_plain_file(file))?;
         found.captured.retain(|file| !named.contains(file));
-        let last_patterns = last_exclusions(&directory.root, || found.captured.clone()).plain;
-        warn_of_dropped(&directory.excluded.plain, &last_patterns, &start.config.path);
+        let last_excluded = last_exclusions(&directory.root, || found.captured.clone());
+        warn_of_dropped(&directory.excluded.plain, &last_excluded.plain, &start.config.path);
         let left_out = BTreeSet::from_iter(found.captured.extract_if(.., |file| self.tree.is_excluded(file)));
         let on_disk = found.databases.clone();
         if !start.config.options.adopt {
@@ -239,8 +239,8 @@ impl DirectoryStart<'_> {
         if start.config.options.adopt {
             adoption::end(&on_disk)?;
         }
-        self.record_exclusions(left_out);
-        if directory.excluded.plain.iter().any(|pattern| !last_patterns.contains(pattern)) {
+        self.record_exclusions(left_out, &last_excluded);
+        if directory.excluded.plain.iter().any(|pattern| !last_excluded.plain.contains(pattern)) {
             warn_of_unrestored(start.launcher.registry.unrestored.get_or_init(|| self.find_unrestored()));
         }
         let recorded = &record.members & &self.stored;
@@ -290,10 +290,10 @@ impl DirectoryStart<'_> {
     }
 
     /// `left_out` are the captured databases that the walk has found, and that are excluded.
-    fn record_exclusions(&self, mut left_out: BTreeSet<PathBuf>) {
+    fn record_exclusions(&self, mut left_out: BTreeSet<PathBuf>, last: &Exclusions) {
         let Directory { root, excluded, .. } = self.directory;
         left_out.extend(self.stored_and_excluded());
-        warn_of_newly_excluded(&left_out, root);
+        warn_of_newly_excluded(&left_out, last, root);
         for file in &left_out {
             DirectoryRecord::set_excluded(file, excluded);
         }

@@ -13,7 +13,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// Takes one pattern, all patterns and the directory, and returns a warning.
 type Check = fn(&str, &[String], &Path) -> Option<String>;
 
-const CHECKS: [Check; 4] = [behind_link, with_brackets, below_other_root, with_wide_character];
+const CHECKS: [Check; 5] = [despite_negation, behind_link, with_brackets, below_other_root, with_wide_character];
 
 pub(crate) struct MissedPaths {
     patterns: Vec<String>,
@@ -53,6 +53,13 @@ impl MissedPaths {
 fn as_paths(pattern: &str, directory: &Path) -> impl Iterator<Item = String> {
     let plain = pattern.trim_start_matches("./").trim_matches('/').to_owned();
     readings::of(pattern, directory).into_iter().chain([plain])
+}
+
+/// Even `**/.env` is a plain pattern for the paths with one name in place of `**`.
+fn despite_negation(pattern: &str, patterns: &[String], directory: &Path) -> Option<String> {
+    let path = coverage::left_out_despite(pattern.strip_prefix('!')?, patterns, directory)?;
+    let other = patterns.iter().find(|other| is_excluded(std::slice::from_ref(other), &path))?;
+    Some(format!("{} is NOT stored despite {}, because {} leaves it out", path.display(), flag(pattern), flag(other)))
 }
 
 /// The shell follows a link, but a file is stored under its real path. No reading follows it, because deploys change it.

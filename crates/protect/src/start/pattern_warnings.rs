@@ -1,7 +1,7 @@
 //! Warns of patterns that do not do what they seem to.
 
 use crate::inventory::DirectoryRecord;
-use crate::tree::exclude::is_excluded;
+use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::{coverage, glob, names, readings};
 use highwater_sqlite::capture::quoted;
 use std::collections::BTreeSet;
@@ -84,10 +84,14 @@ pub(super) fn warn_of_dropped(patterns: &[String], last: &[String], directory: &
     }
 }
 
-/// A pattern such as `*.db` may have been meant for other files. The `databases` are left out now.
-pub(super) fn warn_of_newly_excluded(databases: &BTreeSet<PathBuf>, root: &Path) {
-    let was_captured =
-        |name: &&Path| DirectoryRecord::load(&root.join(name)).is_some_and(|last| !last.excluded.matches(root, name));
+/// A pattern such as `*.db` may have been meant for other files. The `databases` are left out now, and the last run
+/// here has left out what `last` matches.
+pub(super) fn warn_of_newly_excluded(databases: &BTreeSet<PathBuf>, last: &Exclusions, root: &Path) {
+    let was_captured = |name: &&Path| match DirectoryRecord::load(&root.join(name)) {
+        Some(record) => !record.excluded.matches(root, name),
+        // A restore has brought it.
+        None => root.join(name).exists() && !last.matches(root, name),
+    };
     let new = databases.iter().filter_map(|file| file.strip_prefix(root).ok()).filter(was_captured);
     let new = Vec::from_iter(new.map(|name| name.display().to_string()));
     if !new.is_empty() {

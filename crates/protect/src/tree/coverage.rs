@@ -57,6 +57,12 @@ pub(crate) fn missed_by_bytes(pattern: &str, patterns: &[String], directory: &Pa
     })
 }
 
+/// A file that `negation` names, and that a plain pattern leaves out all the same.
+pub(crate) fn left_out_despite(negation: &str, patterns: &[String], directory: &Path) -> Option<PathBuf> {
+    let named = with_readings(negation, directory);
+    paths(directory).find(|path| named.matches(directory, path) && is_excluded(patterns, path))
+}
+
 /// Whether the reading leaves out a path, if it spares those that are `kept`.
 pub(crate) fn has_match(reading: &str, kept: &BTreeSet<String>, directory: &Path) -> bool {
     let exclusions = Exclusions { readings: [(reading.to_owned(), kept.clone())].into(), ..Exclusions::default() };

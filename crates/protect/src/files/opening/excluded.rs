@@ -71,7 +71,11 @@ impl Opening {
     /// A pattern may have been meant for other files.
     pub(super) fn warn_of_newly_excluded(&self) {
         let disk = &self.barrier.disk;
-        let Some(last) = self.last_record().filter(|last| last.excluded != disk.excluded) else { return };
+        // A restored directory has had no run, and no pattern.
+        let last = self.last_record().unwrap_or_default();
+        if last.excluded == disk.excluded {
+            return;
+        }
         let mut names = self.names(&self.excluded_files().filter(|file| file.symlink_metadata().is_ok()).collect());
         names.retain(|name| !last.excluded.matches(&disk.root, name.path()));
         if let Some(names) = list(&names) {

@@ -407,6 +407,7 @@ impl Opening {
         let own = &self.own_paths() | &self.never_stored(&survey.scan.paths);
         let mut plan = Plan::new(survey, origin, &own);
         plan.discard(disk, move |name, stat| downloaded.contains(name) && index.is_unchanged(name, &stat.stamp));
+        self.warn_of_newly_excluded();
         let mut folder = self.folder.locked();
         // A power loss may tear the files that are restored next, and the next start must then restore them again.
         if self.origin == Origin::Unknown {
@@ -418,7 +419,6 @@ impl Opening {
         }
         plan.set_aside(disk, &folder, catalog, &databases)?;
         drop(folder);
-        self.warn_of_newly_excluded();
         self.explain(&plan, catalog, &(&self.names(absent) & &databases), &self.names(replaced));
         let mut lost = plan.lost(disk, catalog, origin);
         // A pending file that the program has deleted or renamed is no loss.

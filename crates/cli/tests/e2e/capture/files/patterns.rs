@@ -555,3 +555,28 @@ fn a_folder_at_any_depth_is_not_taken_for_one_above_the_directory() {
     start("cache/**/cache/**/*.json").ok();
     assert_eq!(listed(&place, "URL-2"), "shop shop/a.json shop/cache");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_new_pattern_names_what_it_leaves_out_of_a_restored_directory() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/old/photo", "tea");
+    place.sql("--files URL data/", "data/old/a.db", CREATE).ok();
+    place.run("restore URL new/").ok();
+    let start = || place.run("protect URL new/ --exclude old -- touch new/other");
+    start().fails(0, &["until now: old/a.db", "until now: old/photo"]);
+    assert!(!start().fails(0, &[]).contains("until now"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_negation_that_has_no_effect_on_a_path_names_it() {
+    let place = Place::new(Kind::Folder);
+    for name in ["data/app/.env", "data/x/y/.env"] {
+        write(&place, name, "tea");
+    }
+    let start =
+        place.run("protect --files URL data/ --exclude '**/.env' --exclude '!app/.env' --exclude '!x/y/.env' -- true");
+    assert_eq!(start.fails(0, &["app/.env is NOT stored"]).matches("NOT stored").count(), 1);
+    assert_eq!(listed(&place, "URL"), "app x x/y x/y/.env");
+}

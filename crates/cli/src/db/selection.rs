@@ -225,6 +225,7 @@ impl Selection {
                     Err(error) if error.kind() == Code::Damaged => error,
                     past => {
                         if let Some((past, time_ms)) = past.map_err(failure)? {
+                            whole::warn_if_earlier(Millis(time_ms), time);
                             self.files = Some(past);
                             self.at = Some(Millis(time_ms));
                         }

@@ -47,6 +47,18 @@ pub(super) fn check_record(
     Ok(lost)
 }
 
+/// Says so if a directory's state is that of `used` rather than of `wanted`.
+pub(super) fn warn_if_earlier(used: Millis, wanted: Millis) {
+    if used < wanted {
+        eprintln!(
+            "highwater: warning: files were changing at that time, so this is the state of {}, {} ms earlier, at which \
+             they belong to the rows. One database's own URL restores its later commits",
+            times::show(Some(used)).unwrap_or_default(),
+            wanted.0 - used.0
+        );
+    }
+}
+
 /// Warns if the directory's last rollback was under way at this time. Earlier ones are not recorded.
 pub(super) fn warn_if_mixed(record: &WriterRecord, at: Millis) {
     let Some((rollback, undo_ms)) = record.rollback.as_ref().and_then(|it| Some((it, it.undo_ms?))) else { return };

@@ -98,7 +98,7 @@ pub(super) fn restore(
         warn_of_live_target(url, root, at, is_stored_at(root, url, &databases));
     }
     let unfinished = uploads.report_unfinished(&selected);
-    let mut page = json!({ "databases": results, "lost": lost, "unfinished": unfinished });
+    let mut page = json!({ "databases": results, "lost": lost, "unfinished": unfinished, "at": times::show(at) });
     if let Some(report) = &report {
         files::print_problems(report);
         if let Some(damage) = &report.damage {

@@ -4,6 +4,7 @@ use crate::db::failure::failure;
 use crate::db::files::open;
 use crate::db::subject::Subject;
 use crate::db::times;
+use crate::db::whole;
 use anyhow::{Context as _, Result};
 use highwater_base::Millis;
 use highwater_client::Nodes;
@@ -27,6 +28,7 @@ impl Files {
             eprintln!("highwater: warning: the other files were not protected at that time, so they stay as they are");
             return Ok(None);
         };
+        whole::warn_if_earlier(Millis(time_ms), at);
         current
             .check_way_back(&past)
             .map_err(failure)

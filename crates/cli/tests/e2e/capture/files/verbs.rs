@@ -271,3 +271,29 @@ fn the_url_of_a_file_does_not_give_the_database_that_had_its_name() {
         assert!(place.run("ls URL/app.db").ok().contains("app.db/a.txt"));
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_time_at_which_files_were_changing_gives_an_earlier_state_and_says_so() {
+    let (place, quiet) = album(Kind::Folder);
+    let running = place.sidecar("URL data/");
+    let now = || rfc3339::format(highwater_disk::SystemClock::new().wall());
+    // Without a gate, a cut follows a change only after a while. A slow test may miss that once.
+    let times = Vec::from_iter((0..5).map(|number| {
+        write(&place, &format!("data/{number}"), "tea");
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        now()
+    }));
+    running.stop();
+    let is_earlier = |(number, time): (usize, &String)| {
+        let restore = place.run(&format!("restore URL {number}/ --at {time} --json"));
+        let is_earlier = restore.fails(0, &[]).contains("ms earlier");
+        assert!(is_earlier || place.path(&format!("{number}/{number}")).exists(), "{}", restore.stderr);
+        let page: serde_json::Value = serde_json::from_str(&restore.ok()).unwrap();
+        assert_eq!(page["at"].as_str().unwrap() < time.as_str(), is_earlier);
+        is_earlier.then(|| time.clone())
+    };
+    let earlier = Vec::from_iter(times.iter().enumerate().filter_map(is_earlier));
+    place.run(&format!("db rollback URL --at {} --yes", earlier[0])).fails(0, &["ms earlier"]);
+    assert!(!place.run(&format!("ls URL --at {quiet}")).fails(0, &[]).contains("earlier"));
+}

@@ -75,13 +75,14 @@ class Site:
         self.machine.spawn(self.highwater, "protect", "--files", *flags, self.url, f"{self.disk}/", "--", *command)
         self.wait_for("the store", lambda: request(self.own_port, "PUT", "/idle") == "")
         self.require_promised("the new machine", set(request(self.gate_port, "GET", "/").split()))
-        # A new machine reports the uploads that the last one has lost, until the operator accepts that.
-        self.wait_for("the protection of the new machine", lambda: self.is_protected() or self.dismiss_losses())
+        self.wait_for("the protection of the new machine", self.is_protected_after_dismissal)
         self.bucket.bytes_per_second = LINK_BYTES_PER_SECOND
 
-    def dismiss_losses(self) -> None:
+    def is_protected_after_dismissal(self) -> bool:
+        """A new machine reports the uploads that the last one has lost, until the operator accepts that."""
         command = [str(self.highwater), "db", "dismiss", str(self.disk)]
         subprocess.run(command, env=self.machine.environment, capture_output=True, timeout=TIMEOUT_S, check=False)
+        return self.is_protected()
 
     def kill(self) -> None:
         self.require_running()

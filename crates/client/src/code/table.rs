@@ -137,7 +137,8 @@ codes! {
         "Stop the program and start again. Behind a gate, that restores the stream's database and sets the file \
          aside. Without one, it keeps an intact file: move it away first to restore instead.";
     RollbackUnfinished "rollback_unfinished" Unprotected Failed
-        "A rollback of the directory was interrupted, and the start could not finish it."
+        "A rollback of the directory was interrupted, and the start could not finish it. Or another disk's \
+         `--adopt` was not stored whole."
         "Keep the directory as it is with `highwater db dismiss URL`, or run the rollback again.";
     FilesPending "files_pending" Unprotected Failed
         "Files are still uploading in the background."
@@ -226,7 +227,7 @@ codes! {
         "Wait for the writer's first upload.";
     DatabaseMissing "database_missing" Missing NotFound
         "The file does not exist. A start fails instead of running on nothing because of `--must-exist`, a \
-         Litestream replica, or an unfinished upload or move."
+         Litestream replica, or an unfinished upload or move. As a verdict, a part of the directory was lost."
         "Correct the path or the URL, or bring the database as the message says.";
     Retained "retained" Missing Failed
         "Retention has removed the requested commit or time."

@@ -16,7 +16,10 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 fn each_commit_is_replicated_and_another_machine_restores_it() {
     let site = Site::start();
     let before = site.status()["commits"]["acknowledged"].as_u64().unwrap();
-    site.sql(&site.file, &[], &[2, 3, 4].map(insert).join(";")).ok();
+    // Commits share a restore point if their `-wal` is gone before capture can open it, as on a busy machine.
+    let push = format!(".system {} db push {}", env!("CARGO_BIN_EXE_highwater"), text(&site.file));
+    let mut shell = site.command(&site.file, &["--", SHELL, "-bail", "-cmd", ".timeout 10000", text(&site.file)]);
+    ProcessOutput::of(shell.args([insert(2), push, [3, 4].map(insert).join(";")]), b"").ok();
     assert_eq!(site.status()["commits"]["acknowledged"], before + 3);
     assert_eq!(stock(&site.file, ROWS), "1,2,3,4\n", "the file alone has every commit");
     assert!(!site.path("app.db-wal").exists());

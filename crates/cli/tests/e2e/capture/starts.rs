@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 fn each_commit_is_replicated_and_another_machine_restores_it() {
     let site = Site::start();
     let before = site.status()["commits"]["acknowledged"].as_u64().unwrap();
-    // Commits share a restore point if their `-wal` is gone before capture can open it, as on a busy machine.
+    // Capture merges commits whose `-wal` is deleted before it opens that file, which can happen under load.
     let push = format!(".system {} db push {}", env!("CARGO_BIN_EXE_highwater"), text(&site.file));
     let mut shell = site.command(&site.file, &["--", SHELL, "-bail", "-cmd", ".timeout 10000", text(&site.file)]);
     ProcessOutput::of(shell.args([insert(2), push, [3, 4].map(insert).join(";")]), b"").ok();

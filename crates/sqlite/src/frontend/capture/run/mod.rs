@@ -1,6 +1,7 @@
 //! A running capture: its interface, its threads, and what they share.
 
 pub(super) mod ceiling;
+mod finishing;
 pub(super) mod follower;
 pub(super) mod handle;
 mod leaving;

@@ -310,3 +310,21 @@ fn new_folder_can_become_read_only_while_its_database_is_found() {
     chmod(&place, &["755"]);
     assert_eq!(response.as_deref(), Ok("saved\n"));
 }
+
+/// Regression: the copy overwrote the mirror's shared memory, and capture panicked.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn backup_that_is_copied_over_a_named_file_stops_capture_with_advice() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FILE, 1);
+    stock_write(&place.path(FILE), "PRAGMA journal_mode = WAL");
+    let gated = place.gated(&format!("URL {FILE}"));
+    wait_for("the verdict", || (place.run(&format!("db status {FILE} --check")).status == 0).then_some(()));
+    sleep(Duration::from_millis(500));
+    copy(&place, "data/acme", "backup");
+    commit(&place, &gated, 2);
+    copy(&place, "backup", "data/acme");
+    // Either the file or the mirror is found replaced first.
+    assert!(!gated.capture.ends(1, "The next start").contains("panicked"));
+    assert_eq!(place.restored("URL"), "1,2");
+}

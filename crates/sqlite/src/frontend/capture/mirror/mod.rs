@@ -166,8 +166,8 @@ impl Mirror {
     fn attach(context: &Context) -> Result<Arc<Engine>> {
         let max_pending_bytes = context.options.max_pending_bytes;
         let options = OpenOptions { sync_close_ms: 0, max_pending_bytes, ..OpenOptions::default() };
-        // Only in a directory may the program restore its files while capture runs.
-        let naming = if context.root().is_some() { Naming::Unnamed } else { Naming::Named };
+        // The program may copy a backup over its folder, which must not reach the memory of a running capture.
+        let naming = if context.setup.is_some() { Naming::Unnamed } else { Naming::Named };
         match Engine::attach_with(context.disk.clone(), &context.mirror.database, options, naming) {
             Err(OpenError::Reset { reason, url }) => Err(stopped(context, &url, reason)),
             attached => Ok(attached?),

@@ -2,7 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::format::{Root, State as RootState};
-use crate::protocol::{Appended, Log, Manifest};
+use crate::protocol::{Appended, End, Log, Manifest};
 use crate::staged::stage;
 use crate::stream::Stream;
 use bytes::Bytes;
@@ -300,6 +300,10 @@ impl Backend for Handle {
 
     fn retain(&self, owner: Owner, offset: Offset) -> Answer<Written> {
         self.as_owner(owner, async |log, epoch| log.retain(epoch, offset.0).await).map(|()| Written::Holds)
+    }
+
+    fn record_end(&self, owner: Owner, end: Offset) -> Answer<()> {
+        self.as_owner(owner, async |log, epoch| log.record_end(End { epoch, offset: end.0 }).await)
     }
 
     fn needs_repair(&self) -> bool {

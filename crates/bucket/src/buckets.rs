@@ -221,6 +221,16 @@ impl Buckets {
         stream.run(PROGRESS_TIMEOUT, None, async |log| log.abandon_if_root_is_lost().await)
     }
 
+    /// Replaces the lost or corrupt root of a stream that has had an owner, and returns whether it did. That fences the
+    /// owner, and keeps the history. The last slots may be missing unnoticed.
+    /// # Errors
+    /// A request failed.
+    pub fn rebuild_root(&self, url: &str, content_type: &str) -> Result<bool> {
+        let stream = self.stream(url)?;
+        stream.require_conditions(PROGRESS_TIMEOUT)?;
+        stream.run(PROGRESS_TIMEOUT, None, async |log| log.rebuild_root(content_type).await)
+    }
+
     /// Lets this process read a stream that has a lost or corrupt root, and returns whether it now can. Its last slots
     /// may be missing unnoticed, and every write to it then fails.
     /// # Errors

@@ -4,9 +4,8 @@ use highwater_client::Cause;
 use highwater_objects::Fault;
 
 /// The choice that loses nothing comes first.
-const WITHOUT_ROOT: &str = "Restore it at the provider. If that is impossible, first restore what is left into a new \
-    directory, and keep that. Then start once with --adopt on the machine that wrote last, which uploads what that has, \
-    and GIVES UP the history and any stored path that it lacks or excludes. Any other copy needs a new URL";
+const WITHOUT_ROOT: &str = "Restore it at the provider. If that is impossible, give this URL to `highwater db dismiss`, \
+    which rebuilds the root from the other objects and deletes nothing. Then start as usual";
 
 /// Why an operation on a stream in a bucket failed. Objects are named relative to the stream's URL.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -123,6 +123,10 @@ pub trait Backend: Debug + Send + Sync {
     fn sweep_chunks(&self, _incarnation: Incarnation) -> Answer<()> {
         answer(Outcome::Done(()), String::new())
     }
+    /// Records the end of a write that was confirmed to `owner`, so that the loss of anything before it shows.
+    fn record_end(&self, _owner: Owner, _end: Offset) -> Answer<()> {
+        needs_server()
+    }
     /// The bucket's clock, if a response has shown it.
     fn time(&self) -> Option<Millis>;
     /// As [`Buckets::needs_repair`].

@@ -1,7 +1,7 @@
-//! Lets a restore read a stream whose root is lost, from what the listings show.
+//! Infers a lost root from what the listings show.
 //!
-//! Without the root, nothing proves that the last slot is there, and nothing fences a writer. So the result stays in
-//! this process's memory, and that process writes nothing to the stream.
+//! Without the root, nothing proves that the last slot is there, and nothing fences a writer. So a restore keeps the
+//! result in its memory, and writes nothing to the stream. Only an operator's decision stores it.
 
 use super::{Log, Memory};
 use crate::error::{Error, Result};
@@ -18,9 +18,49 @@ impl Memory {
 impl Log<'_> {
     /// Returns `false` if the root is intact, or nothing can stand in for it.
     pub async fn infer_root(&self, content_type: &str) -> Result<bool> {
+        let Some(root) = self.root_from_listings(content_type).await? else { return Ok(false) };
+        self.remember_root(&root);
+        self.memory().inferred_root = Some(root);
+        Ok(true)
+    }
+
+    /// Stores the inferred root of a stream that has had an owner. Returns `false` if the root is intact, or the stream
+    /// has neither its first bytes nor a snapshot.
+    pub async fn rebuild_root(&self, content_type: &str) -> Result<bool> {
+        let Some(mut root) = self.root_from_listings(content_type).await? else { return Ok(false) };
+        // One of them has been read, so the key is right. A root with another key would lock every reader out.
+        if root.snapshot.is_none() && !self.has_first_object(&root).await? {
+            return Ok(false);
+        }
+        let slots = self.slot_ranges(&self.list_tail(&root).await?, root.packed);
+        root.end = slots.last().map_or(root.packed, |last| last.end);
+        // Invariant 3: each claim has added many bytes, so this exceeds every earlier epoch, and fences its owner.
+        root.epoch = root.end;
+        // Nothing shows whether the first bytes have expired or are lost. So they count as lost, and the owner's audit
+        // asks for a snapshot.
+        root.retained = 0;
+        if let Some(snapshot) = &mut root.snapshot {
+            snapshot.offset = 0;
+            // Invariant 7: the names of the snapshot's own generation may have been deleted.
+            root.generation = root.generation.max(parse_generation(&snapshot.name).unwrap_or(0) + 1);
+        }
+        let Some(condition) = self.condition_of_repair().await? else { return Ok(false) };
+        self.put_root(&root, condition).await
+    }
+
+    async fn has_first_object(&self, root: &Root) -> Result<bool> {
+        let packs = self.names(root, PACKS).await?;
+        let pack = packs.iter().find(|name| parse_pack(name).is_some_and(|pack| pack.start == 0));
+        match self.get(&pack.map_or_else(|| root.slot(0), |name| root.object(PACKS, name))).await {
+            Err(error) if error.is_damage() => Ok(false),
+            read => Ok(read?.is_some()),
+        }
+    }
+
+    async fn root_from_listings(&self, content_type: &str) -> Result<Option<Root>> {
         match self.find_root().await {
             Err(Error::RootMissing | Error::RootCorrupt) => {}
-            found => return found.map(|_| false),
+            found => return found.map(|_| None),
         }
         let mut candidates = Vec::new();
         for incarnation in self.objects.folders(self.prefix).await?.iter().filter_map(|it| parse_incarnation(it)) {
@@ -28,13 +68,11 @@ impl Log<'_> {
             candidates.extend(self.with_log(Root { epoch: 1, ..Root::new(incarnation, content_type, 0) }).await?);
         }
         // Nothing shows which of several incarnations is the latest.
-        let Ok([mut root]) = <[Root; 1]>::try_from(candidates) else { return Ok(false) };
+        let Ok([mut root]) = <[Root; 1]>::try_from(candidates) else { return Ok(None) };
         let chunks = self.names(&root, CHUNKS).await?;
         root.generation = chunks.iter().filter_map(|name| parse_generation(name)).max().unwrap_or(0);
         root.snapshot = self.latest_snapshot(&root).await?;
-        self.remember_root(&root);
-        self.memory().inferred_root = Some(root);
-        Ok(true)
+        Ok(Some(root))
     }
 
     /// Adds where its packs and slots are. `None` if it has neither.

@@ -4,7 +4,7 @@ use super::provider::{Conditions, PREFIX, Provider, finish};
 use crate::error::{Error, Result};
 use crate::format::{Root, Snapshot};
 use crate::probe::{VersionForm, probe, remove_probe};
-use crate::protocol::{KeepLimits, Log, Manifest, Memory, PackLimits};
+use crate::protocol::{End, KeepLimits, Log, Manifest, Memory, PackLimits};
 use highwater_base::planted::{Bug, plant};
 use highwater_objects::Fault;
 use highwater_objects::seal::{Key, Sealer};
@@ -266,6 +266,30 @@ fn only_a_stream_without_its_root_is_abandoned_and_its_objects_stay() {
     run(&provider, async |log| log.create("test").await).unwrap();
     assert_eq!(run(&provider, async |log| log.head().await).unwrap().1, 0);
     assert_eq!(names(&provider), before);
+}
+
+#[test]
+fn a_rebuilt_root_keeps_the_history_fences_the_owner_and_asks_for_a_snapshot_only_without_the_first_bytes() {
+    for has_first_bytes in [true, false] {
+        let (mut provider, owner) = filled(Some(1));
+        let end = RECORDS.concat().len() as u64;
+        assert_eq!(run(&provider, async |log| log.rebuild_root("test").await), Ok(false));
+        provider.store.contents().retain(|name, _| name != "app/root" && (has_first_bytes || !name.contains("/pack/")));
+        for (key, is_rebuilt) in [(None, false), (Some(2), false), (Some(1), true)] {
+            provider.sealer = sealer(key);
+            assert_eq!(run(&provider, async |log| log.rebuild_root("test").await), Ok(is_rebuilt));
+        }
+        assert!(finish(provider.run(&owner, async |log| log.append(1, end, b"late").await)).is_err());
+        let take_over = async |log: &Log<'_>| {
+            let epoch = log.head().await?.0.epoch + 1;
+            let offset = log.claim(epoch, b"next").await?.start + 4;
+            log.audit(End { epoch, offset }).await?;
+            assert_eq!(log.chunk(CHUNK).await?, CHUNK_BYTES);
+            Ok(log.memory.lock().unwrap().needs_repair())
+        };
+        assert_eq!(run(&provider, take_over), Ok(!has_first_bytes));
+        assert_eq!(run(&provider, async |log| log.read(0, 5).await).is_ok(), has_first_bytes);
+    }
 }
 
 /// A claim skips two requests if the stream ends where it was last seen to.

@@ -53,7 +53,12 @@ impl<'a> Mark<'a> {
     /// Must follow the fence, and precede the first change.
     pub fn begin(&mut self, mut rollback: RollbackRecord) -> Result<()> {
         rollback.id = SystemRandom.next_u64();
-        match self.update(|last| *last = Some(rollback.clone())) {
+        let stored = self.update(|last| *last = Some(rollback.clone()));
+        if stored.is_ok() {
+            // Nothing else shows an interruption. A failure here costs only that warning.
+            drop(record_at(self.url, &self.options).map(|stream| stream.record_end()));
+        }
+        match stored {
             Ok(()) => self.own = Some(rollback),
             Err(error) if exit::is(&error, Status::Later) => return Err(error),
             // A key may allow only the databases' own streams.

@@ -4,6 +4,7 @@ use super::context::{Options, Result};
 use super::gaps::Gap;
 use crate::remote::replicator::connect::{RemoteStream, StreamInfo};
 use highwater_base::Offset;
+use highwater_client::backend::Owner;
 use highwater_client::{Append, Cause, Head, Outcome};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -127,6 +128,13 @@ impl LineStream {
             }
             answer
         })?)
+    }
+
+    /// Makes the loss of the last line show as damage. In a bucket, the line before it would otherwise count again.
+    pub fn record_end(&self) -> Result<()> {
+        let Some((bucket, found)) = self.remote.stream.backend().zip(self.find()?) else { return Ok(()) };
+        let owner = Owner { incarnation: found.head.incarnation, epoch: None };
+        Ok(self.remote.request(|| bucket.record_end(owner, found.head.next))?)
     }
 
     pub fn delete(&self) -> Result<()> {

@@ -6,6 +6,7 @@ use super::offline;
 use super::run::handle::Capture;
 use super::setup::Setup;
 use super::start;
+use super::start::reconcile::Plan;
 use super::start::undo::Undo;
 use super::start::{Prepared, Started};
 use crate::local::bind::BindError;
@@ -58,6 +59,12 @@ impl PendingStart {
     #[must_use]
     pub fn keeps_changes(&self) -> bool {
         matches!(&self.prepared, Prepared::Declined(decided) if decided.plan.has_changes())
+    }
+
+    /// Whether the file is missing or outdated, and becomes the stream's database.
+    #[must_use]
+    pub fn replaces_file(&self) -> bool {
+        matches!(&self.prepared, Prepared::Declined(decided) if matches!(decided.plan, Plan::Replace(_)))
     }
 
     /// The rest of [`Capture::start_if`].

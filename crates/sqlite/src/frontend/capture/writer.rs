@@ -148,6 +148,13 @@ impl WriterStream {
         self.0.update(edit)
     }
 
+    /// Makes the loss of the last change show as damage.
+    /// # Errors
+    /// That may not have been stored.
+    pub fn record_end(&self) -> Result<(), CaptureError> {
+        self.0.record_end()
+    }
+
     /// Deletes the record, if there is one.
     /// # Errors
     /// The record may not have been deleted.

@@ -8,6 +8,7 @@ mod decision;
 mod download;
 mod examine;
 pub(super) mod install;
+mod lost_end;
 pub(super) mod rebuild;
 pub(super) mod reconcile;
 mod replay;
@@ -271,8 +272,13 @@ impl Start<'_> {
         State::update(context, |state| state.record_base(&before))?;
         let is_replaced =
             before.stop.as_ref().is_some_and(|stop| matches!(stop.code, StopCode::History | StopCode::Recreated));
-        let caught_up =
+        let mut caught_up =
             if is_replaced { CatchUp::Replaced } else { stream::catch_up(context, self.url, Some(&before))? };
+        // The survey meets a failure again, and reports it.
+        if caught_up == CatchUp::Replaced && lost_end::record(context, &before).unwrap_or(false) {
+            context.notice("warning: its bucket has lost its last commits, which are replaced from this disk");
+            caught_up = stream::catch_up(context, self.url, Some(&before))?;
+        }
         survey.mirror = if caught_up == CatchUp::Replaced { MirrorState::Orphaned } else { MirrorState::Usable };
         survey.stream = if caught_up == CatchUp::Unreachable { Stream::Unreadable } else { Stream::Database };
         survey.meta = Some(mirror::recover(context)?);

@@ -161,6 +161,10 @@ pub trait Catalog {
     fn list(&self, url: &str) -> Result<Listing, Error>;
     /// Whether Litestream has replicated to `url`, or below it.
     fn has_litestream_replica(&self, url: &str) -> Result<bool, Error>;
+    /// Replaces the lost root of a database or a catalog with one that its other objects show. Returns whether it did.
+    fn rebuild_root(&self, _url: &str) -> bool {
+        false
+    }
     /// Lets a stream be created again if only unusable remains of it are left. Returns whether it did.
     fn abandon_remains(&self, url: &str) -> bool;
     /// Finishes the interrupted rollback of the directory at `url`, unless something was written since.

@@ -6,8 +6,9 @@ use crate::error::{Error, Result};
 use crate::names::{file_name, stream_url};
 use crate::ownership::{record_at, urls_above};
 use highwater_client::code::{Code, Coded as _};
-use highwater_sqlite::capture::CatalogStream;
-use highwater_sqlite::capture::{Condition, Findings, Options, WriterRecord, key_flag, quoted};
+use highwater_sqlite::capture::{
+    CatalogStream, Condition, DirectoryStream, Findings, Options, WriterRecord, key_flag, quoted,
+};
 use percent_encoding::percent_decode_str;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -122,6 +123,28 @@ pub fn directory_of<'a>(url: &'a str, options: &Options) -> Option<(&'a str, Str
         // A run may have ended before it had recorded a new member.
         (directory.is_some() || members.contains(&name)).then_some((above, name))
     })
+}
+
+/// Whether a directory was protected at `url`, for a caller that cannot read the stream at that URL itself.
+#[must_use]
+pub fn shows_directory(url: &str, options: &Options) -> bool {
+    // Only a directory has a stream of its starts, which may have lost its root too.
+    let has_starts = || {
+        let head = CatalogStream::new(&format!("{url}{}", DirectoryStream::SUFFIX), options).and_then(|it| it.head());
+        head.map_or_else(|error| error.kind() == Code::Rejected, |head| head.is_some())
+    };
+    read(url, options).is_ok_and(|record| record.directory.is_some() || record.members.contains(FILES)) || has_starts()
+}
+
+/// Records that the database at `url` is uploaded again, if a directory has had it as a member.
+pub(crate) fn note_lost_history(url: &str, options: &Options) -> Result<()> {
+    let Some((directory, member)) = directory_of(url, options) else { return Ok(()) };
+    record_at(directory, options)?.update(|record| {
+        if record.members.contains(&member) || record.lost.contains(&member) {
+            record.lost_history.insert(member.clone());
+        }
+    })?;
+    Ok(())
 }
 
 /// The nearest directory above `url` that has stored files, and the rest of `url` as a path in it.

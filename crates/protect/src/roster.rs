@@ -44,8 +44,7 @@ impl Roster {
 
     pub fn has_stored_adoption(&self, files: Option<&Running>) -> bool {
         let is_stored = |(database, commit): &(Arc<Database>, u64)| database.capture.acknowledged_commit() >= *commit;
-        self.adopted.as_ref().is_some_and(|adopted| adopted.iter().all(is_stored))
-            && files.is_some_and(Running::has_cut)
+        self.adopted.as_ref().is_some_and(|adopted| adopted.iter().all(is_stored)) && files.is_none_or(Running::has_cut)
     }
 
     pub fn is_read_due(&self) -> bool {

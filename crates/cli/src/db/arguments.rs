@@ -43,7 +43,7 @@ pub enum DbCommand {
     },
     /// Show or change the name that `protect --deployment` has given a URL
     Deployment(super::deployment::Arguments),
-    /// Stop reporting a vanished capture, a lost upload or database, or an unfinished rollback; deletes nothing
+    /// Stop reporting a vanished capture, a lost upload or database, or an unfinished rollback, and rebuild a lost root; deletes nothing
     Dismiss {
         /// Stream URL of the database or of a protected directory; for lost uploads, the path of the directory
         url: Operand,

@@ -27,16 +27,34 @@ pub fn run(operand: &Operand, nodes: Option<Nodes>) -> Result<()> {
             dismiss_losses(&operand.path, &status)
         }
         _ => {
-            let has_dismissed = dismiss_in_record(operand.url.trim_end_matches('/'), nodes.as_ref())?;
-            if has_dismissed { Ok(()) } else { dismiss_captures(&operand.url, nodes) }
+            let url = operand.url.trim_end_matches('/');
+            holder::of(url, nodes.as_ref()).contact()?;
+            let has_rebuilt = rebuild_roots(url)?;
+            let has_dismissed = dismiss_in_record(url, nodes.as_ref())?;
+            if has_rebuilt || has_dismissed { Ok(()) } else { dismiss_captures(&operand.url, nodes) }
         }
     }
+}
+
+/// Accepts that nothing shows whether the last objects of a stream were lost with its root. Returns whether any was.
+fn rebuild_roots(url: &str) -> Result<bool> {
+    let mut rootless = holder::of(url, None).without_roots()?;
+    let has_any = !rootless.is_empty();
+    for url in rootless.extract_if(.., |url| holder::of(url, None).rebuild_root()) {
+        println!("the root of {url} is rebuilt from its other objects");
+    }
+    ensure!(
+        rootless.is_empty(),
+        "the root of {} cannot be rebuilt. Check the encryption key. If that is right, too little is left, and only a \
+         start with --adopt on the machine that wrote last can begin a new history, with what that machine has",
+        rootless.join(", ")
+    );
+    Ok(has_any)
 }
 
 /// Accepts a directory's lost members and its unfinished rollback. Returns whether it had any.
 fn dismiss_in_record(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
     let options = Options { nodes: nodes.cloned(), timeout: Deadline::LISTING, ..Options::default() };
-    holder::of(url, nodes).contact()?;
     let before = record::read(url, &options).map_err(failure)?;
     let unlisted = whole::unlisted_members(url, &before, nodes)?;
     let lost = &before.lost | &unlisted;
@@ -47,6 +65,7 @@ fn dismiss_in_record(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
     let updated = record_at(url, &options).map_err(failure)?.update(|record| {
         record.members.retain(|member| !unlisted.contains(member));
         record.lost.retain(|member| !lost.contains(member));
+        record.lost_history.extend(lost.iter().cloned());
         record.rollback.take_if(|it| Some(&*it) == rollback.as_ref());
     });
     updated.map_err(exit::of)?;

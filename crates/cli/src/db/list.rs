@@ -70,8 +70,7 @@ pub(super) fn is_catalog(url: &str, nodes: Option<&Nodes>) -> Result<bool> {
             Ok(true)
         }
         // A stream whose root is lost shows no type, and must not make its directory look like one database.
-        Err(error) if error.kind() == Code::Rejected => Ok(record::read(url, &options)
-            .is_ok_and(|record| record.directory.is_some() || record.members.contains(record::FILES))),
+        Err(error) if error.kind() == Code::Rejected => Ok(record::shows_directory(url, &options)),
         Ok(false) | Err(_) => Ok(false),
     }
 }

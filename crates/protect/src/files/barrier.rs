@@ -9,8 +9,10 @@ use super::local::disk::{Disk, as_changed, stat_of};
 use super::local::journal::Journal;
 use super::local::mappings::holds_data;
 use super::local::mounts::Mounts;
+use super::local::recent_deletions::RecentDeletions;
 use super::move_warnings::MoveWarnings;
 use super::name::Name;
+use super::new_opens::{NewOpens, SCANNED_AFTER_MS};
 use super::open_files::{OpenFiles, RECENT_MAX};
 use super::store::writer::{Activity, Writer};
 use super::system::now_ms;
@@ -28,8 +30,12 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 const WAIT_POLL: Duration = Duration::from_millis(100);
-/// A scan has found any open file that is older.
-const NEW_MS: u64 = 15_000;
+const END_POLL: Duration = Duration::from_secs(5);
+/// The time between two reads of a busy queue. Commits alone cause events too, which no start needs.
+const FILE_EVENT_REST: Duration = Duration::from_millis(1);
+const DATABASE_EVENT_REST: Duration = Duration::from_millis(10);
+/// In further folders, only a scan finds the open files. The user's watches are limited, and other programs need some.
+const USE_WATCHES_MAX: usize = 2_048;
 
 pub(crate) struct Barrier {
     pub disk: Disk,
@@ -37,7 +43,11 @@ pub(crate) struct Barrier {
     watched: Mutex<(Watcher, Inbox)>,
     /// Locked after `watched`.
     pub(super) open_files: Mutex<OpenFiles>,
+    /// Locked last. It has a queue of its own, because a program that reads many files must not overflow that of writes.
+    uses: Mutex<Option<(Watcher, NewOpens)>>,
     pub journal: Mutex<Journal>,
+    /// Locked after `watched`.
+    pub(super) recent_deletions: Mutex<RecentDeletions>,
     /// A file has changed since the disk was last synced.
     pub(super) has_unsynced_changes: AtomicBool,
     /// Signals the end of a cut.
@@ -72,7 +82,9 @@ impl Barrier {
             disk,
             watched: Mutex::new((watcher, Inbox::new(now_ms()))),
             open_files: Mutex::default(),
+            uses: Mutex::new(Watcher::new().ok().map(|watcher| (watcher, NewOpens::default()))),
             journal: Mutex::default(),
+            recent_deletions: Mutex::new(RecentDeletions::new()),
             has_unsynced_changes: false.into(),
             deleted_in_outage: OnceLock::new(),
             has_cut: Condvar::new(),
@@ -109,7 +121,16 @@ impl Barrier {
                     }
                 }
             }
-            Ok(None) | Err(_) => inbox.overflow(),
+            Ok(None) | Err(_) => {
+                inbox.overflow();
+                self.recent_deletions.locked().discard(&self.disk.root);
+            }
+        }
+        // Invariant 10: the files of a lost mount look deleted.
+        let has_other_mounts = self.mounts.locked().find_change(&self.disk).is_some();
+        if !has_other_mounts {
+            let names = touched.iter().map(|(name, _)| name.clone());
+            self.recent_deletions.locked().follow(&self.disk, names, inbox.next_pass());
         }
         let silent = self.find_silent_writes(&touched, inbox).into_iter().map(|name| (name, Touch::Changed));
         for (name, touch) in touched.into_iter().chain(silent) {
@@ -117,9 +138,21 @@ impl Barrier {
             inbox.add(name, touch, open);
         }
         // No watch covers what is there now, so nothing passes. The cut that this starts stops the program.
-        inbox.events.has_new_members |= self.mounts.locked().find_change(&self.disk).is_some();
+        inbox.events.has_new_members |= has_other_mounts;
         inbox.mark_drained(time_ms);
         use_it(inbox)
+    }
+
+    /// Reads each event soon after it comes, until the run ends. A kill loses those that are still in the kernel's queue.
+    pub fn follow_events(&self) -> io::Result<()> {
+        let queue = self.watched.locked().0.queue()?;
+        while !self.has_ended() {
+            if queue.await_event(END_POLL) {
+                let is_busy = self.inbox(|inbox| !inbox.events.is_empty());
+                std::thread::sleep(if is_busy { FILE_EVENT_REST } else { DATABASE_EVENT_REST });
+            }
+        }
+        Ok(())
     }
 
     /// Adds databases that have left their names to the journal.
@@ -147,12 +180,36 @@ impl Barrier {
                 open_files.note_event(name.clone(), stamp);
             }
         }
-        open_files.compare(|name| if name.belongs_to(|it| inbox.is_database(it)) { None } else { self.stamp_of(name) })
+        let is_database = |name: &Name| name.belongs_to(|it| inbox.is_database(it));
+        let mut written = open_files.compare(|name| if is_database(name) { None } else { self.stamp_of(name) });
+        for name in self.find_writes_after_opens(events, |name| is_database(name) || open_files.contains(name)) {
+            if let Some(stamp) = self.stamp_of(&name) {
+                open_files.note_event(name.clone(), stamp);
+            }
+            open_files.wants_scan = true;
+            written.push(name);
+        }
+        written
+    }
+
+    /// The same for the files that no scan has found open yet, unless they are followed otherwise.
+    fn find_writes_after_opens(&self, events: &[(Name, Touch)], is_followed: impl Fn(&Name) -> bool) -> Vec<Name> {
+        let mut uses = self.uses.locked();
+        let Some((watcher, opens)) = uses.as_mut() else { return Vec::new() };
+        let time_ms = now_ms();
+        events.iter().for_each(|(name, _)| opens.note_event(name, time_ms));
+        watcher.read_uses(|path, kind| {
+            if let Some(name) = Name::within(&self.disk.root, &path).filter(|name| !is_followed(name)) {
+                opens.note_use(name, kind);
+            }
+        });
+        let is_awaited = |name: &Name| !is_followed(name) && holds_data(name.path()) && !self.disk.ignores(name);
+        opens.take_written(time_ms, |name| Some(is_awaited(name).then(|| self.stamp_of(name))??.changed_ms()))
     }
 
     /// The files of a new folder may have been opened before its watch, and then have no event.
     pub fn note_listing(&self, folder: &Name, names: &[Name]) {
-        let is_new = |stamp: &Stamp| now_ms().abs_diff(stamp.changed_ms()) < NEW_MS;
+        let is_new = |stamp: &Stamp| now_ms().abs_diff(stamp.changed_ms()) < SCANNED_AFTER_MS;
         if !self.disk.stat(folder).is_ok_and(|stat| stat.is_some_and(|stat| is_new(&stat.stamp))) {
             return;
         }
@@ -173,7 +230,17 @@ impl Barrier {
     }
 
     pub fn watch(&self, folder: &Name) -> io::Result<()> {
-        self.watched.locked().0.watch(&self.disk.path(folder), Watch::Everything).map_err(|error| match error.kind() {
+        let (path, mut watched, mut uses) = (self.disk.path(folder), self.watched.locked(), self.uses.locked());
+        if let Some((watcher, _)) = uses.as_mut().filter(|(watcher, _)| watcher.count_folders() < USE_WATCHES_MAX) {
+            // A scan still finds its open files.
+            drop(watcher.watch(&path, Watch::Uses));
+        }
+        let mut result = watched.0.watch(&path, Watch::Everything);
+        // The watches of writes matter more.
+        if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) && uses.take().is_some() {
+            result = watched.0.watch(&path, Watch::Everything);
+        }
+        result.map_err(|error| match error.kind() {
             // That is how inotify reports its limit.
             io::ErrorKind::StorageFull => io::Error::other("it cannot be watched; raise fs.inotify.max_user_watches"),
             _ => as_changed(error),

@@ -20,6 +20,7 @@ mod local;
 mod losses;
 mod move_warnings;
 mod name;
+mod new_opens;
 mod open_files;
 mod opening;
 mod reconcile;

@@ -81,6 +81,11 @@ impl Plan {
             let neighbors = survey.unconfirmed_extras.iter().filter(|name| folders.contains(&name.parent()));
             actions.extend(neighbors.map(|name| (name.clone(), Action::SetAside)));
         }
+        // SQLite would apply a leftover journal to a database that is stored as a plain file.
+        let restored = actions.iter().filter(|(_, action)| matches!(action, Action::Restore | Action::SetAside));
+        let journals = restored.flat_map(|(name, _)| name.sidecars());
+        let leftovers = Vec::from_iter(journals.filter(|name| survey.findings.get(name) == Some(&Finding::Extra)));
+        actions.extend(leftovers.into_iter().map(|name| (name, Action::SetAside)));
         // A folder gets its mode and its time back after its entries have changed.
         let changed = actions.iter().filter(|(_, action)| matches!(action, Action::Restore | Action::SetAside));
         for folder in BTreeSet::from_iter(changed.filter_map(|(name, _)| name.parent())) {

@@ -6,7 +6,7 @@ use super::local::disk::{Disk, Scan};
 use super::local::index::Index;
 use super::local::journal::Journal;
 use super::local::plan::{
-    Action, BLOCK_BYTES, Crash, Finding, Origin, decide, has_new_zeros, may_be_cut_short, may_follow,
+    Action, BLOCK_BYTES, Crash, Finding, Origin, decide, has_new_zeros, may_be_cut_short, may_follow, may_replace,
 };
 use super::name::Name;
 use super::store::reader::{Store, is_damage};
@@ -15,6 +15,7 @@ use crate::tree::exclude::is_excluded;
 use highwater_sqlite::capture::{Event, Options};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 
 #[derive(Default)]
 pub(crate) struct Survey {
@@ -78,6 +79,20 @@ impl Survey {
             if *finding == Finding::Missing && journal.has(name) {
                 *finding = Finding::Deleted;
             }
+        }
+    }
+
+    /// Marks the missing paths as deleted, if the disk still has all that an orderly end has put into `index`. A damaged
+    /// catalog has then lost their deletion.
+    pub fn find_lost_deletions(&mut self, index: &Index, catalog: &Catalog) {
+        let mut missing = Vec::from_iter(self.findings.iter_mut().filter(|(_, it)| **it == Finding::Missing));
+        let lacks_a_path = self.scan.paths.len() < index.len()
+            || index.has_any(missing.iter().map(|(name, _)| &catalog.entries[*name]));
+        if index.is_empty() || lacks_a_path {
+            return;
+        }
+        for (_, finding) in &mut missing {
+            **finding = Finding::Deleted;
         }
     }
 
@@ -165,6 +180,8 @@ fn examine(crash: Crash, disk: &Disk, store: &Store, catalog: &Catalog, name: &N
     }
     let is_later = if crash.was_synced(stat) {
         true
+    } else if disk.created_ns(name).is_some_and(|created_ns| may_replace(created_ns, stat, name, catalog)) {
+        !has_lost_block(disk, store, name, &entry.content)?
     } else if stat.kind == Kind::File {
         may_follow(stat, entry)
             && (crash.has_spared(entry, stat) || extends())
@@ -177,9 +194,10 @@ fn examine(crash: Crash, disk: &Disk, store: &Store, catalog: &Catalog, name: &N
 
 /// A stored chunk is downloaded only if the local file has zeros in its place.
 fn has_lost_block(disk: &Disk, store: &Store, name: &Name, stored: &Content) -> Result<bool> {
-    let (_, file) = disk.pin(name)?;
+    let (stat, file) = disk.pin(name)?;
+    let within_file = |range: Range<u64>| range.start.min(stat.stamp.bytes)..range.end.min(stat.stamp.bytes);
     for (range, chunk) in ranges(stored.chunks()).zip(stored.chunks()) {
-        let local = file.read(range.clone())?;
+        let local = file.read(within_file(range.clone()))?;
         if has_new_zeros(range.start, &local, &[]) && hash(&local) != chunk.hash {
             match store.contents(chunk) {
                 Ok(bytes) if has_new_zeros(range.start, &local, &bytes) => return Ok(true),
@@ -191,7 +209,7 @@ fn has_lost_block(disk: &Disk, store: &Store, name: &Name, stored: &Content) -> 
         }
     }
     if let Content::Inline(bytes) = stored
-        && has_new_zeros(0, &file.read(0..stored.bytes())?, bytes)
+        && has_new_zeros(0, &file.read(within_file(0..stored.bytes()))?, bytes)
     {
         return Ok(true);
     }

@@ -3,6 +3,9 @@
 use highwater_base::{Clock as _, Random as _};
 use highwater_disk::{SystemClock, SystemRandom};
 
+/// A further write within a tick of the kernel's clock would keep a file's stamp.
+pub(super) const CLOCK_TICK_MS: u64 = 20;
+
 pub(crate) fn now_ms() -> u64 {
     SystemClock::new().wall().0
 }

@@ -240,6 +240,12 @@ impl Ownership {
         Ok(None)
     }
 
+    /// Whether the command line names a single database that may belong to a protected directory above it.
+    pub fn is_named_part(&self) -> bool {
+        let state = self.state.locked();
+        state.nesting == Nesting::File && state.is_part == Some(true)
+    }
+
     /// The host of the start before this one, if that was another.
     pub fn earlier_host(&self) -> Option<String> {
         self.state.locked().seen.as_ref()?.0.host.clone().filter(|host| *host != host_name())

@@ -1,7 +1,8 @@
 //! The calls for Linux.
 
-use super::Watch;
 use super::mount_table::MountTable;
+use super::{Use, Watch};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
 use rustix::process::{self, DumpableBehavior, Gid, Pid, Signal, Uid, WaitOptions};
@@ -16,6 +17,7 @@ use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use std::time::Duration;
 use std::{fs, io, thread};
 
 /// A path of this executable that stays valid when an upgrade replaces the file.
@@ -174,6 +176,7 @@ impl Watcher {
             Watch::Everything => {
                 entries | WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::ONLYDIR | WatchFlags::EXCL_UNLINK
             }
+            Watch::Uses => WatchFlags::OPEN | WatchFlags::CLOSE | WatchFlags::ONLYDIR | WatchFlags::EXCL_UNLINK,
             Watch::NextChange => WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF | WatchFlags::ONESHOT,
         };
         let descriptor = inotify::add_watch(&self.events, path, flags | WatchFlags::DONT_FOLLOW)?;
@@ -200,6 +203,32 @@ impl Watcher {
             changed.append(&mut mounted);
         }
         Ok(changed)
+    }
+
+    /// For a watcher that has only [`Watch::Uses`]. Equal uses in a row count once, and an overflow loses some.
+    pub(crate) fn read_uses(&mut self, mut on_use: impl FnMut(PathBuf, Use)) {
+        let mut buffer = [MaybeUninit::uninit(); 8 << 10];
+        let mut reader = inotify::Reader::new(&self.events, &mut buffer);
+        while let Ok(event) = reader.next() {
+            let (flags, folder) = (event.events(), self.directories.get(&event.wd()));
+            if flags.contains(ReadFlags::IGNORED) {
+                self.directories.remove(&event.wd());
+            } else if let Some((folder, name)) = folder.zip(event.file_name())
+                && !flags.contains(ReadFlags::ISDIR)
+            {
+                let kind = if flags.contains(ReadFlags::OPEN) { Use::Opened } else { Use::Closed };
+                on_use(folder.join(OsStr::from_bytes(name.to_bytes())), kind);
+            }
+        }
+    }
+
+    /// Lets another thread wait for events.
+    pub(crate) fn queue(&self) -> io::Result<EventQueue> {
+        self.events.try_clone().map(EventQueue)
+    }
+
+    pub(crate) fn count_folders(&self) -> usize {
+        self.directories.len()
     }
 
     /// Like [`Self::changed`] without the mounts, and calls `on_close` for each file that a writer has closed, and
@@ -238,5 +267,16 @@ impl Watcher {
                 changed.insert(path);
             }
         }
+    }
+}
+
+/// The kernel's queue of a [`Watcher`].
+pub(crate) struct EventQueue(OwnedFd);
+
+impl EventQueue {
+    /// Returns `false` if none has come within `timeout`.
+    pub(crate) fn await_event(&self, timeout: Duration) -> bool {
+        let timeout = Timespec::try_from(timeout).ok();
+        poll(&mut [PollFd::new(&self.0, PollFlags::IN)], timeout.as_ref()) != Ok(0)
     }
 }

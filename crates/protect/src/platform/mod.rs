@@ -22,6 +22,17 @@ pub(crate) enum Watch {
     EntriesAndWrites,
     /// Also each change of an entry's mode, owner or times.
     Everything,
+    /// Only each [`Use`] of an entry.
+    Uses,
     /// A file, once: when it is written, renamed or deleted, or gets another mode.
     NextChange,
+}
+
+/// What a process has done with a file, whether it reads or writes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), expect(dead_code))]
+pub(crate) enum Use {
+    Opened,
+    /// Its last descriptor and its last mapping are gone.
+    Closed,
 }

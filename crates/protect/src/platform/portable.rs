@@ -1,6 +1,6 @@
 //! The calls for macOS. They use only POSIX, so the feature `portable` can run them on Linux.
 
-use super::Watch;
+use super::{Use, Watch};
 use rustix::process::{self, Pid, Signal};
 use std::collections::BTreeSet;
 use std::ffi::c_int;
@@ -104,12 +104,32 @@ impl Watcher {
         Ok(None)
     }
 
+    pub(crate) fn read_uses(&mut self, _on_use: impl FnMut(PathBuf, Use)) {}
+
+    pub(crate) fn queue(&self) -> io::Result<EventQueue> {
+        Ok(EventQueue)
+    }
+
+    pub(crate) fn count_folders(&self) -> usize {
+        0
+    }
+
     pub(crate) fn read_events(
         &mut self,
         _on_close: impl FnMut(&Path),
         _on_move: impl FnMut(&Path, &Path),
     ) -> io::Result<Option<BTreeSet<PathBuf>>> {
         Ok(None)
+    }
+}
+
+/// It never has an event.
+pub(crate) struct EventQueue;
+
+impl EventQueue {
+    pub(crate) fn await_event(&self, timeout: std::time::Duration) -> bool {
+        std::thread::sleep(timeout);
+        false
     }
 }
 

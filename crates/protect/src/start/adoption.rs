@@ -9,7 +9,7 @@ use crate::member::Directory;
 use crate::ownership::Ownership;
 use crate::tree::classify::{CAPTURE_SUFFIX, with_suffix};
 use highwater_client::code::Code;
-use highwater_sqlite::capture::{Condition, RollbackRecord, WriterRecord, key_flag, quoted};
+use highwater_sqlite::capture::{Condition, PendingStart, RollbackRecord, WriterRecord, key_flag, quoted};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
@@ -71,21 +71,78 @@ pub(super) fn refuse_if_interrupted(databases: &BTreeSet<PathBuf>, directory: &D
     Err(Error::Capture(Condition::coded(Code::Undecided, text)))
 }
 
-/// Has the URL's record show an adoption until it is stored. Returns whether this run is the one that stores it.
-pub(super) fn record(record: &WriterRecord, files: Option<&Opening>, is_adopting: bool, ownership: &Ownership) -> bool {
-    let earlier = record.rollback.clone().filter(|it| it.is_adoption);
-    let wrote_last = files.is_some_and(Opening::wrote_last);
-    // The disk that wrote last has nothing to mix with.
-    if is_adopting && files.is_some_and(Opening::has_stored_files) && (!wrote_last || earlier.is_some()) {
+/// How a disk relates to the stored directory.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Facts {
+    /// Adopting it would take several uploads, between which the stored directory is a mix.
+    may_mix: bool,
+    /// It is the stored directory, or a later state of that.
+    is_current: bool,
+}
+
+impl Facts {
+    /// Must precede the choice of the databases, after which the disk counts as adopted.
+    pub fn of_files(files: &Opening) -> Self {
+        Self { may_mix: files.has_stored_files() && !files.wrote_last(), is_current: files.wrote_last() }
+    }
+
+    pub fn of_databases(pending: &[&PendingStart]) -> Self {
+        let changed = pending.iter().filter(|it| it.keeps_changes()).count();
+        Self { may_mix: changed > 1, is_current: !pending.iter().any(|it| it.replaces_file()) }
+    }
+}
+
+/// The adoption that the record shows after this start. Unless it is `restarted`, this run is the one that stores it.
+fn decide(earlier: Option<RollbackRecord>, facts: Facts, is_adopting: bool, now_ms: u64) -> Option<RollbackRecord> {
+    if is_adopting && (facts.may_mix || earlier.is_some()) {
         let mut adoption = RollbackRecord::default();
         adoption.is_adoption = true;
-        adoption.at_ms = earlier.filter(|it| !it.restarted).map_or_else(now_ms, |it| it.at_ms);
-        ownership.set_adoption(adoption);
-        return true;
+        // Once another disk has run, going back further would undo its writes too.
+        adoption.at_ms = earlier.filter(|it| !it.restarted).map_or(now_ms, |it| it.at_ms);
+        return Some(adoption);
     }
-    let Some(mut earlier) = earlier else { return false };
-    earlier.restarted |= !wrote_last;
-    let is_own = !earlier.restarted;
-    ownership.set_adoption(earlier);
+    let mut earlier = earlier?;
+    earlier.restarted |= !facts.is_current;
+    Some(earlier)
+}
+
+/// Has the URL's record show an adoption until it is stored. Returns whether this run is the one that stores it.
+pub(super) fn record(record: &WriterRecord, facts: Facts, is_adopting: bool, ownership: &Ownership) -> bool {
+    let earlier = record.rollback.clone().filter(|it| it.is_adoption);
+    let Some(adoption) = decide(earlier, facts, is_adopting, now_ms()) else { return false };
+    let is_own = !adoption.restarted;
+    ownership.set_adoption(adoption);
     is_own
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_adoption_is_shown_until_a_current_disk_stores_it() {
+        const BEGAN_MS: u64 = 1;
+        const NOW_MS: u64 = 2;
+        let (current, other) = (Facts { may_mix: false, is_current: true }, Facts { may_mix: true, is_current: false });
+        // Whether another disk has run since the earlier adoption, the disk, `--adopt`, and the same fact afterwards.
+        let table = [
+            (None, current, true, None),
+            (None, other, false, None),
+            (None, other, true, Some((NOW_MS, false))),
+            (Some(false), current, false, Some((BEGAN_MS, false))),
+            (Some(false), current, true, Some((BEGAN_MS, false))),
+            (Some(false), other, false, Some((BEGAN_MS, true))),
+            (Some(true), current, false, Some((BEGAN_MS, true))),
+            (Some(true), other, true, Some((NOW_MS, false))),
+        ];
+        for (restarted, facts, is_adopting, expected) in table {
+            let earlier = restarted.map(|restarted| {
+                let mut earlier = RollbackRecord::default();
+                (earlier.at_ms, earlier.restarted) = (BEGAN_MS, restarted);
+                earlier
+            });
+            let shown = decide(earlier, facts, is_adopting, NOW_MS).map(|it| (it.at_ms, it.restarted));
+            assert_eq!(shown, expected, "{restarted:?} {facts:?} {is_adopting}");
+        }
+    }
 }

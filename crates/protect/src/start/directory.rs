@@ -110,6 +110,7 @@ impl DirectoryStart<'_> {
         if !start.config.options.adopt {
             adoption::refuse_if_interrupted(&on_disk, directory)?;
         }
+        start.rebuild_root(url);
         // A database that no run has seen may be an old copy. Only `--gate-max-wait` runs the program on that at once.
         let waits_for_unseen = start.config.gate.max_wait.is_none() && found.databases.iter().any(|it| is_unseen(it));
         let must_wait = found.captured.is_empty() || waits_for_unseen;
@@ -143,9 +144,9 @@ impl DirectoryStart<'_> {
         let losses = self.find_losses(&record, &found.captured, &remembered);
         let has_lost_catalog = self.abandon_lost_catalog(&remembered);
         self.look_at_files(remembered, is_listed)?;
-        let is_adopting = start.config.options.adopt && !on_disk.is_empty();
-        let stores_adoption = adoption::record(&record, self.files.as_ref(), is_adopting, &directory.ownership);
-        if let Some(opening) = self.files.as_mut().filter(|_| has_lost_catalog && !record.members.is_empty()) {
+        let files_facts = self.files.as_ref().map(adoption::Facts::of_files);
+        let lacks_deletions = |opening: &&mut Opening| has_lost_catalog || opening.outlasts_damage();
+        if let Some(opening) = self.files.as_mut().filter(lacks_deletions).filter(|_| !record.members.is_empty()) {
             // Only the record still shows which streams are those of deleted databases.
             let is_member = |file: &Path| record.members.contains(&*self.tree.relative(file).to_string_lossy());
             opening.record_deletions(&files.extract_if(.., |file| !is_member(file) && !file.exists()).collect());
@@ -197,7 +198,11 @@ impl DirectoryStart<'_> {
         let absent = BTreeSet::from_iter(files.into_iter().filter(|file| !file.exists()));
         // One database is adopted in one step.
         let may_split = start.config.options.adopt && (on_disk.len() > 1 || self.files.is_some());
-        start.start_all(planned, || {
+        let mut stores_adoption = false;
+        start.start_all(planned, |pending| {
+            let facts = files_facts.unwrap_or_else(|| adoption::Facts::of_databases(pending));
+            let is_adopting = start.config.options.adopt && !on_disk.is_empty();
+            stores_adoption = adoption::record(&record, facts, is_adopting, &directory.ownership);
             if !local.is_empty() {
                 self.prepare_takeover()?;
             }
@@ -368,6 +373,7 @@ impl DirectoryStart<'_> {
         let is_lost = |member: &&String| !restored.iter().any(|it| it.name.relative == **member);
         let edit = |record: &mut WriterRecord| {
             record.lost.extend(losses.keys().filter(is_lost).cloned());
+            record.lost_history.extend(losses.keys().filter(is_lost).cloned());
             record.lost.retain(|member| losses.get(member) != Some(&true));
         };
         edit(record);
@@ -458,7 +464,7 @@ impl DirectoryStart<'_> {
         vacated::leave_out_renamed(&mut later, &record.renamed, self.directory, self.tree, self.start.launcher)?;
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
-        self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?, || Ok(()))
+        self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?, |_| Ok(()))
     }
 
     fn check_ownership(&self, is_listed: bool, has_streams: bool) -> Result<WriterRecord> {

@@ -23,7 +23,7 @@ use crate::error::{Error, Result};
 use crate::files::{Handover, Opening};
 use crate::member::{Database, Directory, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
-use crate::record::report_damaged_database;
+use crate::record::{note_lost_history, report_damaged_database};
 use crate::roster::Roster;
 use crate::tree::Tree;
 use crate::tree::classify::{has_stream, is_database};
@@ -100,7 +100,7 @@ pub(crate) fn run(
         ready = DirectoryStart { start: &start, directory, tree, files: &mut files, stored: BTreeSet::new() }
             .run(planned)?;
     } else {
-        start.start_all(planned, || Ok(()))?;
+        start.start_all(planned, |_| Ok(()))?;
         start.enter()?;
     }
     for ownership in &ownerships {
@@ -167,7 +167,11 @@ impl Start<'_> {
 
     /// No stream is claimed unless every start can go ahead. A refused one would fence the machine that runs them.
     /// `before_claims` runs once that is known.
-    fn start_all(&self, planned: Vec<Planned>, before_claims: impl FnOnce() -> Result<()>) -> Result<()> {
+    fn start_all(
+        &self,
+        planned: Vec<Planned>,
+        before_claims: impl FnOnce(&[&PendingStart]) -> Result<()>,
+    ) -> Result<()> {
         let starts_asleep = planned.len() > AWAKE_MAX;
         let is_refused = AtomicBool::new(false);
         let decided = Jobs::new(WORKING_MAX, planned).map(|it| {
@@ -179,7 +183,8 @@ impl Start<'_> {
             Some(decided)
         });
         let is_refused = is_refused.into_inner();
-        let prepared = if is_refused { Ok(()) } else { before_claims() };
+        let pending = Vec::from_iter(decided.iter().flatten().flatten().map(|(_, pending)| pending));
+        let prepared = if is_refused { Ok(()) } else { before_claims(&pending) };
         if !is_refused && prepared.is_ok() {
             unsent::warn_of_split(decided.iter().flatten().flatten());
         }
@@ -213,7 +218,15 @@ impl Start<'_> {
         let pending = PendingStart::decide(&name.url, &name.file, options, setup)
             .map_err(|error| self.advise(name, error.into()))?;
         if pending.exists() {
-            name.ownership.add_database(&name.relative, awaits_first_upload(&name.file));
+            let is_transfer = awaits_first_upload(&name.file);
+            name.ownership.add_database(&name.relative, is_transfer);
+            // A rollback of that directory would take it for a later database, and delete it.
+            if is_transfer
+                && name.ownership.is_named_part()
+                && let Err(error) = note_lost_history(&name.url, &self.config.options)
+            {
+                log!("warning: the directory above cannot record that {} has lost its history: {error}", name.url);
+            }
         } else if let Some(objection) = objection {
             // This only removes capture's folder.
             pending.claim(&|| false)?;
@@ -239,9 +252,18 @@ impl Start<'_> {
         error
     }
 
+    /// It needs `--adopt`, because nothing shows whether the stream's last commits were lost with its root.
+    fn rebuild_root(&self, url: &str) {
+        let is_rebuilt = self.config.options.adopt && self.catalog.rebuild_root(url);
+        if is_rebuilt {
+            log!("warning: the lost root of {url} is rebuilt from its other objects");
+        }
+    }
+
     /// A bucket that was emptied under its writer keeps that writer's last upload, which blocks a new stream. Only an
     /// intact file may take its place, or the next machine would start empty.
     fn make_room_for_adoption(&self, name: &Named) {
+        self.rebuild_root(&name.url);
         if !self.config.options.adopt || !is_database(&OsFiles::default(), &name.file) {
             return;
         }

@@ -75,6 +75,10 @@ impl Catalog for Stores {
         rollback::finish(url, self.nodes.as_ref()).map_err(typed)
     }
 
+    fn rebuild_root(&self, url: &str) -> bool {
+        self.holder(url).rebuild_root()
+    }
+
     fn abandon_remains(&self, url: &str) -> bool {
         self.holder(url).abandon_remains()
     }

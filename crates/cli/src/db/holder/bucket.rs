@@ -115,6 +115,21 @@ impl Holder for InBucket<'_> {
         self.buckets.abandon_if_root_is_lost(self.url).unwrap_or(false)
     }
 
+    fn rebuild_root(&self) -> bool {
+        // The start meets a failure again.
+        self.buckets.rebuild_root(self.url, CONTENT_TYPE).unwrap_or(false)
+    }
+
+    fn without_roots(&self) -> Result<Vec<String>> {
+        let mut found = self.buckets.search_across_keys(self.url).map_err(|error| failure(self.url, &error))?;
+        found.retain(|it| matches!(it.content_type, Err(Error::RootMissing | Error::RootCorrupt)));
+        // Those streams hold no data, and a start begins them again.
+        found.retain(|it| it.path.split('/').all(|segment| segment != &DirectoryStream::SUFFIX[1..]));
+        let url_of =
+            |Found { path, .. }| if path.is_empty() { self.url.to_owned() } else { names::below(self.url, &path) };
+        Ok(found.into_iter().map(url_of).collect())
+    }
+
     fn read_without_root(&self) -> bool {
         // The read that follows reports a failure.
         self.buckets.read_without_root(self.url, CONTENT_TYPE).unwrap_or(false)

@@ -58,6 +58,16 @@ pub(crate) trait Holder: Sync {
         false
     }
 
+    /// Replaces a lost root with one that the stream's other objects show. Returns whether it did.
+    fn rebuild_root(&self) -> bool {
+        false
+    }
+
+    /// The URLs of the databases and catalogs at and below this one whose roots are lost or corrupt.
+    fn without_roots(&self) -> Result<Vec<String>> {
+        Ok(Vec::new())
+    }
+
     /// Lets this process read a stream whose root is lost. Returns `false` if it has its root, or still cannot be read.
     fn read_without_root(&self) -> bool {
         false

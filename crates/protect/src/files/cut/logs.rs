@@ -7,6 +7,8 @@ use std::ops::Range;
 
 /// How much is read at each place that is checked. Responses wait for these reads.
 const SAMPLE_BYTES: u64 = 4 << 10;
+/// All new bytes are checked, so a larger append counts as data.
+const APPENDED_BYTES_MAX: u64 = 4 << 20;
 const SWEPT_CHUNKS: usize = 4;
 const INTERVAL_MS_MAX: u64 = 600_000;
 /// Bell, backspace, tab, line feed, vertical tab, form feed, carriage return and escape.
@@ -58,10 +60,10 @@ impl TextLog {
         let is_append = if appended.is_empty() {
             *stat == self.stat
         } else {
-            let samples = [first_sample(appended.clone()), last_sample(appended.clone())];
             stat.stamp.inode == self.stat.stamp.inode
                 && stat.attributes.equal_but_for_time(&self.stat.attributes)
-                && samples.into_iter().all(|sample| file.read(sample).is_ok_and(|bytes| is_text(&bytes)))
+                && appended.end - appended.start <= APPENDED_BYTES_MAX
+                && file.read(appended.clone()).is_ok_and(|bytes| is_text(&bytes))
         };
         if !is_append || hash_ends(file, appended.start)? != self.ends {
             return None;

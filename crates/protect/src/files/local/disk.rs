@@ -124,6 +124,12 @@ impl Disk {
         Ok(names)
     }
 
+    /// `None` if the file system does not record it.
+    pub fn created_ns(&self, name: &Name) -> Option<i64> {
+        let created = self.path(name).symlink_metadata().ok()?.created().ok()?;
+        created.duration_since(std::time::UNIX_EPOCH).ok()?.as_nanos().try_into().ok()
+    }
+
     pub fn read_link(&self, name: &Name) -> io::Result<Vec<u8>> {
         Ok(self.path(name).read_link().map_err(as_changed)?.into_os_string().into_vec())
     }

@@ -7,6 +7,7 @@ use super::journal::Journal;
 use super::mappings;
 use super::plan::LastRun;
 use super::position::Position;
+use super::recent_deletions;
 use crate::error::{Error, Result};
 use crate::files::catalog::{Cut, WriterId};
 use crate::files::format::encode_cut;
@@ -148,7 +149,7 @@ pub(crate) fn needs_repair() -> Condition {
 }
 
 /// Only root can give it to the directory's owner.
-fn open_file(root: &Path, path: &Path, options: &mut OpenOptions) -> io::Result<File> {
+pub(super) fn open_file(root: &Path, path: &Path, options: &mut OpenOptions) -> io::Result<File> {
     let file = options.create(true).truncate(false).custom_flags(libc::O_NOFOLLOW).open(path)?;
     let root = root.metadata()?;
     drop(fchown(&file, Some(root.uid()), Some(root.gid())));
@@ -277,11 +278,22 @@ impl Folder {
             drop(fs::remove_file(Request::Retention.file(root)));
             folder.position = Position::decode(&fs::read(folder.path.join(CUTS)).unwrap_or_default());
             folder.record = Record::of(root);
+            folder.keep_recent_deletions();
         }
         if folder.record.as_ref().is_some_and(|record| record.version > VERSION) {
             return Err(Error::Other(format!("{} needs a newer release", folder.path.display())));
         }
         Ok(folder)
+    }
+
+    /// Moves the deletions that a kill has left into the journal, whose own lines come last, and so count.
+    fn keep_recent_deletions(&self) {
+        let lines = recent_deletions::load(&self.root);
+        let was_killed = self.record.as_ref().is_some_and(|it| it.closed_ms.is_none() && it.boot == boot());
+        if was_killed && !lines.is_empty() {
+            self.append_to_journal(&(lines + &self.journal_text()));
+        }
+        recent_deletions::clear(&self.root);
     }
 
     pub fn load_index(root: &Path) -> Index {
@@ -408,7 +420,11 @@ impl Folder {
     }
 
     pub fn load_journal(&self) -> Journal {
-        Journal::decode(&String::from_utf8_lossy(&fs::read(self.path.join(JOURNAL)).unwrap_or_default()))
+        Journal::decode(&self.journal_text())
+    }
+
+    fn journal_text(&self) -> String {
+        String::from_utf8_lossy(&fs::read(self.path.join(JOURNAL)).unwrap_or_default()).into_owned()
     }
 
     pub fn append_to_journal(&self, lines: &str) {

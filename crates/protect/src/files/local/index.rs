@@ -5,7 +5,7 @@ use crate::files::entry::{Entry, Hash, Stamp, hash};
 use crate::files::format::put_entry;
 use crate::files::name::Name;
 use highwater_base::codec::Writer;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 /// Is hashed into the checksum, so that an index of another version is ignored.
 const VERSION: &[u8] = b"highwater index 1";
@@ -73,6 +73,12 @@ impl Index {
 
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
+    }
+
+    /// Whether some path had one of these entries.
+    pub fn has_any<'a>(&self, entries: impl Iterator<Item = &'a Entry>) -> bool {
+        let values = HashSet::<_>::from_iter(entries.map(value));
+        self.entries.values().any(|value| values.contains(value))
     }
 
     fn get(&self, name: &Name, stamp: &Stamp) -> Option<&Hash> {

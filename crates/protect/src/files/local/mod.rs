@@ -14,4 +14,5 @@ pub(crate) mod mappings;
 pub(crate) mod mounts;
 pub(crate) mod plan;
 pub(crate) mod position;
+pub(super) mod recent_deletions;
 pub(crate) mod spool;

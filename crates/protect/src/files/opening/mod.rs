@@ -32,6 +32,8 @@ use crate::files::store::writer::Writer;
 use crate::files::survey::Survey;
 use crate::files::system::{now_ms, random};
 use crate::platform::Watcher;
+use crate::tree::classify::has_stream;
+use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_client::code::Code;
 use highwater_sqlite::capture::{Condition, Options, Retention, UnusedFolder};
@@ -56,6 +58,8 @@ pub(crate) struct Opening {
     ahead: Option<Plan>,
     /// The catalog is only what could be read of it.
     pub(in crate::files) is_damaged: bool,
+    /// The disk has stored the end of that damaged catalog, and has ended in order.
+    outlasts_damage: bool,
     /// Precedes every change of this start.
     began_ms: u64,
     added_patterns: AddedPatterns,
@@ -93,6 +97,7 @@ impl Opening {
             sets_commits_aside: false,
             ahead: None,
             is_damaged: false,
+            outlasts_damage: false,
             added_patterns: AddedPatterns::default(),
             returning: Returning::default(),
             scan: None,
@@ -132,6 +137,7 @@ impl Opening {
             // What is left of the catalog may be older than any file here, and so replaces none.
             self.origin = Origin::Own;
             self.is_damaged = true;
+            self.outlasts_damage = is_last && last.as_ref().is_some_and(|last| last.closed_ms.is_some());
             damage::keep_members(&mut replay.catalog, &self.url, &self.options)?;
             log!("warning: {}", damage::describe_gap(&store).unwrap_or_else(|| error.to_string()));
             // Lost cuts still count, so that an older copy of the directory keeps its lower number.
@@ -149,6 +155,11 @@ impl Opening {
     /// Until [`Self::choose_databases`], which may find that it is adopted.
     pub fn wrote_last(&self) -> bool {
         self.origin.wrote_last()
+    }
+
+    /// Whether the catalog is damaged, and this disk shows which deletions it has lost.
+    pub fn outlasts_damage(&self) -> bool {
+        self.outlasts_damage
     }
 
     /// Whether the directory has ever claimed this catalog.
@@ -240,7 +251,12 @@ impl Opening {
         let has_files =
             || disk.scan(&self.names(all)).is_ok_and(|it| it.paths.values().any(|it| it.kind == Kind::File));
         // On a new machine, --adopt accepts the damage and no further loss.
-        let may_delete = self.origin != Origin::First && (!self.is_damaged || self.has_run());
+        let accepts_damage = self.is_damaged && !self.has_run();
+        // What an unfinished start has downloaded is nothing that the operator has put here.
+        let is_download = self.origin == Origin::Outdated
+            && !self.has_run()
+            && local.iter().all(|file| has_stream(&OsFiles::default(), file));
+        let may_delete = self.origin != Origin::First && !accepts_damage && !is_download;
         if self.options.adopt && may_delete && has_files() {
             self.origin = Origin::Adopted;
         }
@@ -291,7 +307,9 @@ impl Opening {
         if self.origin == Origin::Unknown || (self.origin == Origin::Outdated && !self.has_run()) {
             let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
             let plan = Plan::new(survey, self.origin, &self.own_paths());
-            self.require_no_conflict(&plan)?;
+            // An adoption without any database restores them all.
+            let deleted_databases = if local.is_empty() { 0 } else { all.difference(local).count() };
+            self.require_no_conflict(&plan, deleted_databases)?;
             self.ahead = Some(plan).filter(|plan| plan.with(Action::Restore).next().is_some());
         }
         Ok(successors)
@@ -398,6 +416,9 @@ impl Opening {
         survey.outdated.clone_from(self.outdated_paths());
         self.barrier.move_warnings.remember(disk, &survey.scan.excluded);
         survey.find_deleted(&self.barrier.journal.locked());
+        if self.outlasts_damage {
+            survey.find_lost_deletions(&index, catalog);
+        }
         if let Origin::Crashed { until_ms } = self.origin {
             survey.find_tears(self.crash(until_ms), disk, store, catalog)?;
         }

@@ -13,8 +13,8 @@ use highwater_sqlite::capture::{key_flag, quoted};
 use std::collections::BTreeSet;
 
 impl Opening {
-    /// Fails if the directory may be another application's.
-    pub(super) fn require_no_conflict(&self, plan: &Plan) -> Result<()> {
+    /// Fails if the directory may be another application's. Adopting it would delete that many databases.
+    pub(super) fn require_no_conflict(&self, plan: &Plan, deleted_databases: usize) -> Result<()> {
         let Some((first, all)) = plan.with(Action::Refuse).next().zip(list(plan.with(Action::Refuse))) else {
             return Ok(());
         };
@@ -25,7 +25,7 @@ impl Opening {
              here ({})",
             self.barrier.disk.root.display(),
             quoted(format!("/{first}")),
-            counted(plan.with(Action::Restore).count(), "path")
+            counted(plan.with(Action::Restore).count() + deleted_databases, "path")
         )))
     }
 
@@ -93,6 +93,11 @@ impl Opening {
                  {url} earlier/ --at {before}{key}` gives them"
             );
         }
+        if let (Origin::Own, true, Some(names)) =
+            (self.origin, self.is_damaged, list(plan.with(Action::RecordDeletion)))
+        {
+            log!("the stored list of files has lost the deletion of these paths, and they stay deleted: {names}");
+        }
         let kept = || plan.with(Action::Upload).filter(|name| !plan.survey.is_directory(name));
         if self.origin.wrote_last() {
             let differing = kept().filter(|name| plan.survey.findings[name] != Finding::OtherAttributes);
@@ -105,6 +110,16 @@ impl Opening {
                 "warning: the start has replaced {outdated} with what is stored, as after unpacking a backup. So these \
                  files may be as old, and are stored beside the newer rows: {names}. `highwater db restore {url} newer/ \
                  --at {before}{key}` gives the stored directory"
+            );
+        }
+        // A restored copy has no record, and nothing tells its deleted files from new ones.
+        let own = self.own_paths();
+        let is_added = |name: &&Name| self.origin == Origin::Unknown || own.contains(&name.to_string());
+        let added = kept().filter(|name| !catalog.has(name)).filter(is_added);
+        if let Some(names) = list(added).filter(|_| self.has_stored_files()) {
+            log!(
+                "warning: these files are not stored, and are added, even if the program has deleted them since {root} \
+                 was copied: {names}"
             );
         }
         changed.retain(|name| {

@@ -18,7 +18,7 @@ use crate::files::name::Name;
 use crate::files::opening::Opening;
 use crate::files::store::writer::is_final;
 use crate::files::summary::Summary;
-use crate::files::system::{now_ms, show_time};
+use crate::files::system::{CLOCK_TICK_MS, now_ms, show_time};
 use crate::words::warn_if_shortened;
 use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
@@ -40,8 +40,6 @@ const CHORE_INTERVAL: Duration = Duration::from_secs(5);
 /// No event shows a write through a mapping or an outside link. This finds one among 100,000 files in ten minutes.
 const RECHECKS_PER_CHORE: usize = 1_000;
 const INDEX_INTERVAL: Duration = Duration::from_secs(60);
-/// A further write within a tick of the kernel's clock would keep the stamp.
-pub(super) const CLOCK_TICK_MS: u64 = 20;
 /// A first start with no more files than this, and no more than `--files-wait` in all, leaves none pending.
 const FEW_FILES: usize = 256;
 /// A server's limit for one stream.
@@ -263,6 +261,7 @@ impl Cutting {
             return;
         }
         let (folder, barrier) = (self.shared.folder.locked(), &self.shared.barrier);
+        barrier.inbox(|inbox| barrier.recent_deletions.locked().forget(&barrier.disk.root, |pass| inbox.covers(pass)));
         let is_obsolete = barrier.inbox(|inbox| barrier.journal.locked().forget(|pass| inbox.covers(pass)));
         if is_obsolete {
             folder.remove_journal();

@@ -101,6 +101,9 @@ impl Running {
         let syncer =
             Builder::new().name("syncing".into()).spawn(move || syncing::run(&shared)).map_err(Error::no_thread)?;
         self.shared.syncer.get_or_init(|| syncer.thread().clone());
+        let barrier = self.shared.barrier.clone();
+        // Without it, the other threads read the events ten times a second.
+        drop(Builder::new().name("events".into()).spawn(move || barrier.follow_events()));
         let shared = self.shared.clone();
         Builder::new()
             .name("file status".into())
@@ -190,6 +193,10 @@ impl Running {
     /// Stores the last changes, and returns whether no path is left. Only then may the databases send their last commits.
     pub fn finish(&self, failure: Option<&Error>) -> Result<bool> {
         let barrier = self.barrier();
+        // Invariant 10: the deletions that have led to a failure are taken back.
+        if failure.is_some() {
+            barrier.recent_deletions.locked().end(&barrier.disk.root);
+        }
         // The next machine may not have claimed the catalog yet, and must get no file without its commits.
         if failure.is_some_and(Error::is_fenced) {
             barrier.abandon();

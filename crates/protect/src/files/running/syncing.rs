@@ -1,9 +1,8 @@
 //! Syncs the disk while the store takes no changes, so that the start after a crash knows which files are whole.
 
-use super::cutting::CLOCK_TICK_MS;
 use super::shared::Shared;
 use crate::files::local::position::Position;
-use crate::files::system::now_ms;
+use crate::files::system::{CLOCK_TICK_MS, now_ms};
 use crate::platform::sync_file_system;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::FileGuard as _;

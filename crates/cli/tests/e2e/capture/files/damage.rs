@@ -12,18 +12,18 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 #[derive(Debug, Clone, Copy)]
-enum Harm {
+pub(super) enum Harm {
     Lose,
     Cut,
     Flip,
 }
 
-const HARMS: [Harm; 3] = [Harm::Lose, Harm::Cut, Harm::Flip];
+pub(super) const HARMS: [Harm; 3] = [Harm::Lose, Harm::Cut, Harm::Flip];
 const FILES: [&str; 3] = ["first", "second", "third"];
 const ALL: [&str; 5] = ["a.db", "b.db", "first", "second", "third"];
 
 impl Harm {
-    fn apply(self, object: &Path) {
+    pub(super) fn apply(self, object: &Path) {
         let mut bytes = fs::read(object).expect("it exists");
         let middle = bytes.len() / 2;
         match self {
@@ -36,7 +36,7 @@ impl Harm {
 }
 
 /// A running directory. `a.db` and the catalog each have a snapshot, and two later appends.
-fn running(kind: Kind) -> (Place, Gated) {
+pub(super) fn running(kind: Kind) -> (Place, Gated) {
     let place = Place::new(kind);
     write(&place, "data/first", noise(0, 3_000));
     stock_write(&place.path("data/b.db"), CREATE);
@@ -55,12 +55,22 @@ fn running(kind: Kind) -> (Place, Gated) {
     (place, gated)
 }
 
-/// Of a log, the last object but one. Otherwise the largest.
-fn object(place: &Place, stream: &str, kind: &str) -> PathBuf {
+/// A stream's objects of one kind, in order.
+pub(super) fn objects(place: &Place, stream: &str, kind: &str) -> Vec<PathBuf> {
     let folders = place.path("replica/app").join(stream).read_dir().expect("a stream").flatten();
     let objects = folders.filter_map(|folder| folder.path().join(kind).read_dir().ok()).flatten().flatten();
     let mut objects = Vec::from_iter(objects.map(|object| object.path()));
     objects.sort();
+    objects
+}
+
+pub(super) fn slots(place: &Place, stream: &str) -> Vec<PathBuf> {
+    objects(place, stream, "log")
+}
+
+/// Of a log, the last object but one. Otherwise the largest.
+fn object(place: &Place, stream: &str, kind: &str) -> PathBuf {
+    let mut objects = objects(place, stream, kind);
     if kind == "log" {
         return objects.remove(objects.len() - 2);
     }
@@ -69,7 +79,7 @@ fn object(place: &Place, stream: &str, kind: &str) -> PathBuf {
 
 /// What a restore without the disk lacks. All else must be right, and the exit status must tell.
 #[track_caller]
-fn lacking(place: &Place, url: &str) -> Vec<&'static str> {
+pub(super) fn lacking(place: &Place, url: &str) -> Vec<&'static str> {
     let (copy, data) = (place.path("copy"), place.path("data"));
     drop(fs::remove_dir_all(&copy));
     let restore = place.run(&format!("db restore {url} copy/"));
@@ -142,35 +152,6 @@ fn damage_on_a_server_is_repaired_by_the_writer() {
         assert!(crate::chunks::corrupt(&place.server().data, bytes) > 0);
         place.server().restart();
         check_repair(&place, gated, may_cost, true);
-    }
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn advice_for_a_lost_or_corrupt_root_loses_nothing() {
-    for stream in ["a.db", ""] {
-        for harm in HARMS {
-            println!("{harm:?} {stream}");
-            let (place, gated) = running(Kind::Folder);
-            gated.capture.stop();
-            harm.apply(&place.path("replica/app").join(stream).join("root"));
-            place.run("db restore URL rootless/").fails(6, &["a root is lost"]);
-            assert_eq!(tree(&place.path("rootless")), tree(&place.path("data")));
-            assert_eq!(stock(&place.path("rootless/a.db"), ROWS), "1,2,3\n");
-            let alone = place.run("db restore URL/a.db alone.db");
-            assert_eq!(alone.status, if stream.is_empty() { 0 } else { 6 }, "{}", alone.stderr);
-            assert_eq!(stock(&place.path("alone.db"), ROWS), "1,2,3\n");
-            let (advice, url) = if let Harm::Cut = harm { ("new URL", "URL-2") } else { ("once with --adopt", "URL") };
-            place.run("protect URL new/ -- true").fails(1, &[advice]);
-            let before = humantime::format_rfc3339_millis(std::time::SystemTime::now());
-            place.run(&format!("protect {url} data/ --files --adopt -- true")).ok();
-            if (url, stream) == ("URL", "a.db") {
-                place.run(&format!("db restore URL past/ --at {before}")).fails(6, &["a.db has lost its history"]);
-                place.run(&format!("db rollback URL --at {before} --yes")).fails(0, &["a.db has lost its history"]);
-                place.run("protect URL data/ -- test -s data/a.db").ok();
-            }
-            assert_eq!(lacking(&place, url), [""; 0]);
-        }
     }
 }
 
@@ -269,22 +250,6 @@ fn idle_files_without_a_database_are_not_protected_while_their_store_is_gone() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_running_writer_puts_its_roots_back() {
-    let (place, gated) = running(Kind::Folder);
-    for harm in HARMS {
-        for stream in ["a.db", ""] {
-            harm.apply(&place.path("replica/app").join(stream).join("root"));
-        }
-        write(&place, "data/second", format!("{harm:?}"));
-        stock_write(&place.path("data/a.db"), &format!("CREATE TABLE {harm:?} (x)"));
-        confirm(&gated);
-        assert_eq!(lacking(&place, "URL"), [""; 0]);
-    }
-    await_protection(&place);
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_rollback_to_a_damaged_version_leaves_the_program_running() {
     let (place, gated) = running(Kind::Folder);
     let (chunk, time) = (object(&place, "", "chunk"), humantime::format_rfc3339_millis(std::time::SystemTime::now()));
@@ -376,13 +341,21 @@ fn damage_that_was_repaired_blocks_no_later_command() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_new_catalog_brings_no_deleted_database_back_and_hides_no_loss() {
-    let (place, gated) = running(Kind::Folder);
-    gated.capture.stop();
-    let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
-    place.run("protect URL data/ -- rm data/b.db").ok();
-    Harm::Lose.apply(&place.path("replica/app/root"));
-    place.run("protect URL data/ --adopt -- test ! -e data/b.db").ok();
-    assert_eq!(super::listed(&place, "URL"), "a.db first second third");
-    place.run(&format!("db restore URL past/ --at {time}")).fails(6, &["other files have lost their history"]);
+fn a_lost_part_of_the_catalog_brings_no_deleted_path_back() {
+    for (command, expected) in [("rm data/second data/b.db", "a.db first third"), ("rm data/second", "")] {
+        let (place, gated) = running(Kind::Folder);
+        gated.capture.stop();
+        let before = slots(&place, "");
+        place.run(&format!("protect URL data/ -- {command}")).ok();
+        // The first new one is the claim.
+        slots(&place, "")[before.len() + 1..].iter().for_each(|slot| Harm::Flip.apply(slot));
+        if expected.is_empty() {
+            // The disk has lost a file too, so it no longer shows what the program has deleted.
+            fs::remove_file(place.path("data/first")).unwrap();
+            place.run("protect URL data/ -- test -s data/first").fails(0, &["are restored: first, second"]);
+        } else {
+            place.run("protect URL data/ -- test ! -e data/second -a ! -e data/b.db").fails(0, &["stay deleted"]);
+            assert_eq!(super::listed(&place, "URL"), expected);
+        }
+    }
 }

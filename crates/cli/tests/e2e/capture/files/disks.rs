@@ -276,3 +276,52 @@ fn a_new_directory_without_a_database_gets_its_mode_back() {
     place.run("protect URL data/ --files -- sh -c 'chmod 700 data; touch data/table'").ok();
     assert_eq!(place.run("protect URL new/ -- stat -c %a new").ok(), "700\n");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_file_that_was_replaced_just_before_a_crash_stays_with_its_row() {
+    for contents in ["new", "1", "longer"] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/page", "old");
+        place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        drop(gated);
+        // The kernel's clock for the times of files lags.
+        std::thread::sleep(std::time::Duration::from_millis(20));
+        write(&place, "data/staged", contents);
+        fs::rename(place.path("data/staged"), place.path("data/page")).unwrap();
+        stock_write(&place.path("data/app.db"), &insert(2));
+        reboot(&place);
+        assert_eq!(place.sql("URL data/", "data/app.db", ROWS).ok(), "1,2\n");
+        assert_eq!(read(&place, "data/page").unwrap(), contents);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_kill_brings_back_no_file_that_the_program_has_just_deleted_or_renamed() {
+    let place = Place::new(Kind::Folder);
+    for name in ["index.lock", "new/mail", "returned", "vanished"] {
+        write(&place, &format!("data/{name}"), name);
+    }
+    let gated = place.gated("URL data/ --files");
+    confirm(&gated);
+    // The last cut was just now, so the next one is a second away.
+    fs::remove_file(place.path("data/returned")).unwrap();
+    write(&place, "data/returned", "returned");
+    fs::rename(place.path("data/new"), place.path("data/read")).unwrap();
+    fs::remove_file(place.path("data/index.lock")).unwrap();
+    let name = serde_json::to_string(b"index.lock").unwrap();
+    let is_recorded = || read(&place, "data/.highwater/just-deleted").is_some_and(|lines| lines.contains(&name));
+    wait_for("the deletion", || (is_recorded() || !super::listed(&place, "URL").contains("index.lock")).then_some(()));
+    drop(gated);
+    fs::remove_file(place.path("data/vanished")).unwrap();
+    fs::remove_file(place.path("data/returned")).unwrap();
+    place.run("protect URL data/ -- true").fails(0, &["are restored: returned, vanished."]);
+    place.run("db restore URL copy/").ok();
+    assert_eq!(
+        Vec::from_iter(tree(&place.path("copy")).into_keys()),
+        ["read", "read/mail", "returned", "vanished"].map(std::path::PathBuf::from)
+    );
+}

@@ -95,6 +95,15 @@ fn rollback_that_a_write_has_followed_is_reported_and_not_finished() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_loss_of_the_object_that_shows_an_interrupted_rollback_is_reported() {
+    let (place, time) = place_with_history(Kind::Folder);
+    kill_at_each_write(&place, &format!("db rollback URL --at {time} --yes"), |_| place.restored("URL/a.db") != "1");
+    fs::remove_file(super::damage::slots(&place, ".protect/writer").last().unwrap()).unwrap();
+    place.run("protect URL new/ -- true").fails(0, &["is damaged", "interrupted rollback"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn no_command_goes_back_into_an_interrupted_rollback_silently() {
     let (place, time) = place_with_history(Kind::Folder);
     let now = || humantime::format_rfc3339_millis(SystemTime::now());
@@ -159,6 +168,36 @@ fn another_disk_reports_an_adoption_that_was_not_stored_whole() {
     place.follow(&advice, "rollback").ok();
     assert!(!place.run("protect URL new/ -- true").fails(0, &[]).contains("not protected"));
     assert_eq!(state(&place, "new"), LATER);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_adoption_of_several_databases_is_reported_without_files_too() {
+    let place = Place::new(Kind::Folder);
+    let rows = |root: &str| ["a.db", "b.db"].map(|name| stock(&place.path(root).join(name), ROWS));
+    for (root, sql) in [("data", CREATE.to_owned()), ("earlier", format!("{CREATE}; {}", insert(2)))] {
+        fs::create_dir(place.path(root)).unwrap();
+        stock_write(&place.path(root).join("a.db"), &sql);
+        stock_write(&place.path(root).join("b.db"), &sql);
+    }
+    place.run("protect URL data/ -- true").ok();
+    replace_folder(&place.path("earlier"), &place.path("old"));
+    let mut reports = 0;
+    kill_at_each_write(&place, "protect --adopt URL old/ -- true", |point| {
+        let copy = format!("copy-{point}");
+        let is_reported = place.run(&format!("db restore URL {copy}/")).status == 6;
+        assert!(is_reported || rows(&copy)[0] == rows(&copy)[1], "{point}");
+        reports += usize::from(is_reported);
+        // The adopting disk finishes it, and leaves no report.
+        if place.run("protect URL old/ -- true").status != 0 {
+            place.run("protect --adopt URL old/ -- true").ok();
+        }
+        place.run(&format!("db restore URL finished-{point}/")).ok();
+        replace_folder(&place.path("earlier"), &place.path("old"));
+        true
+    });
+    assert!(reports > 0);
+    place.run("db restore URL adopted/").ok();
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Which writes to a `*.log` may lag.
 
-use super::{tree, write};
+use super::{read, tree, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
 use crate::fixture::signal;
@@ -135,4 +135,19 @@ fn a_change_in_the_middle_of_a_large_log_is_found_while_it_runs() {
     }
     place.run("db restore URL new/").ok();
     assert_eq!(tree(&place.path("new")), tree(&place.path("data")));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_response_waits_for_binary_data_in_the_middle_of_an_append_to_a_log() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/app.log", "text");
+    let gated = place.gated("URL data/ --files");
+    confirm(&gated);
+    let bytes = [vec![b'a'; 100_000], vec![0; 100], vec![b'a'; 100_000]].concat();
+    let mut log = File::options().append(true).open(place.path("data/app.log")).unwrap();
+    log.write_all(&bytes).unwrap();
+    confirm(&gated);
+    place.run("db restore URL copy/").ok();
+    assert_eq!(read(&place, "copy/app.log").unwrap().len(), 4 + bytes.len());
 }

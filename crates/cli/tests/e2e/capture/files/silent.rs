@@ -62,6 +62,36 @@ time.sleep(1000)
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_brief_mapping_of_a_file_that_was_just_opened_is_stored_before_its_response() {
+    let place = Place::new(Kind::Folder);
+    // A start compares the stamps of eight new files anyway.
+    for number in 0..12 {
+        write(&place, &format!("data/store{number}"), "old");
+    }
+    let program = "
+import mmap, os, time
+for number in range(12):
+    while not os.path.exists(f'map{number}'):
+        time.sleep(0.005)
+    with mmap.mmap(os.open(f'data/store{number}', os.O_RDWR), 0) as mapped:
+        mapped[:] = b'new'
+    open(f'done{number}', 'w')
+time.sleep(1000)
+";
+    let gated = run_python(&place, "", program);
+    for number in 0..12 {
+        confirm(&gated);
+        write(&place, &format!("map{number}"), "");
+        wait_for("the write", || read(&place, &format!("done{number}")));
+        confirm(&gated);
+        // A scan may have met the mapping.
+        assert!(matches!(place.run(&format!("db restore URL copy{number}/")).status, 0 | 6));
+        assert_eq!(read(&place, &format!("copy{number}/store{number}")).unwrap(), "new");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_file_that_can_be_written_with_aio_is_reported_but_a_log_is_not() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/access", "GET /");

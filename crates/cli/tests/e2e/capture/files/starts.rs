@@ -125,3 +125,43 @@ fn a_restart_reads_no_unchanged_file() {
     place.run("db verify data").ok();
     assert_ne!(rustix::io::ioctl_fionread(&events), Ok(0));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_start_on_a_restored_copy_names_the_deleted_files_that_it_stores_again() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/kept", "kept");
+    write(&place, "data/deleted", "deleted");
+    place.run("protect URL data/ --files -- true").ok();
+    place.run("db restore URL copy/").ok();
+    place.run("protect URL data/ -- rm data/deleted").ok();
+    place.run("protect URL copy/ -- true").fails(0, &["are not stored, and are added", ": deleted"]);
+    assert!(!place.run("protect URL copy/ -- true").fails(0, &[]).contains("warning"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_start_restores_no_file_beside_a_leftover_journal() {
+    let place = Place::new(Kind::Folder);
+    crate::content::stock_write(&place.path("upload.db"), CREATE);
+    write(&place, "data/kept", "kept");
+    place.run("protect URL data/ --files -- mv upload.db data/").ok();
+    fs::remove_file(place.path("data/upload.db")).unwrap();
+    write(&place, "data/upload.db-wal", "the log of another database");
+    let start = place.run("protect URL data/ -- test -s data/upload.db -a ! -e data/upload.db-wal");
+    start.fails(0, &["are now in", "upload.db-wal"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_refusal_of_a_changed_file_counts_the_databases_that_an_adoption_deletes() {
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/settings", "stored");
+    write(&place, "data/upload", "upload");
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    write(&place, "new/settings", "changed");
+    place.run("protect URL new/ -- true").fails(1, &["(1 path)"]);
+    crate::content::stock_write(&place.path("new/other.db"), CREATE);
+    place.run("protect URL new/ -- true").fails(1, &["(2 paths)"]);
+    place.run("protect URL new/ --adopt -- true").fails(0, &["deletes 2 stored paths"]);
+}

@@ -133,11 +133,12 @@ impl Selection {
         if at.is_none() && record::unfinished_rollback(url, &record).is_some() {
             selection.doubt = Some("the directory is in the middle of a rollback or an adoption");
         }
-        if let Some(at) = at {
-            whole::warn_if_mixed(&record, at);
-        }
         if below.has_files() {
             selection.read_files(url, nodes)?;
+        }
+        // The files may have chosen an earlier time for the databases.
+        if selection.at.is_some_and(|at| whole::warn_if_mixed(&record, at)) {
+            selection.doubt = Some("the directory was in the middle of a rollback at that time");
         }
         let databases = below.databases.iter().map(|(name, _)| name).chain(&selection.lost).map(Path::new);
         let paths = Vec::from_iter(databases.chain(selection.files.iter().flat_map(Stored::paths)));

@@ -110,7 +110,9 @@ impl DirectoryStart<'_> {
         if !start.config.options.adopt {
             adoption::refuse_if_interrupted(&on_disk, directory)?;
         }
-        start.rebuild_root(url);
+        if remembered.had_files_at(url) {
+            start.rebuild_root(url);
+        }
         // A database that no run has seen may be an old copy. Only `--gate-max-wait` runs the program on that at once.
         let waits_for_unseen = start.config.gate.max_wait.is_none() && found.databases.iter().any(|it| is_unseen(it));
         let must_wait = found.captured.is_empty() || waits_for_unseen;
@@ -193,7 +195,8 @@ impl DirectoryStart<'_> {
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {
             it.is_successor = successors.contains(&it.name.file);
-            it.is_outdated = it.name.is_in_directory() && self.files.as_ref().is_some_and(Opening::sets_commits_aside);
+            let is_outdated = |opening: &Opening| opening.has_outdated(&it.name.file);
+            it.is_outdated = it.name.is_in_directory() && self.files.as_ref().is_some_and(is_outdated);
         }
         let absent = BTreeSet::from_iter(files.into_iter().filter(|file| !file.exists()));
         // One database is adopted in one step.

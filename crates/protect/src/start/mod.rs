@@ -252,7 +252,7 @@ impl Start<'_> {
         error
     }
 
-    /// It needs `--adopt`, because nothing shows whether the stream's last commits were lost with its root.
+    /// For a disk that has the stream's data. It needs `--adopt`, because the last commits may be lost with the root.
     fn rebuild_root(&self, url: &str) {
         let is_rebuilt = self.config.options.adopt && self.catalog.rebuild_root(url);
         if is_rebuilt {
@@ -263,10 +263,10 @@ impl Start<'_> {
     /// A bucket that was emptied under its writer keeps that writer's last upload, which blocks a new stream. Only an
     /// intact file may take its place, or the next machine would start empty.
     fn make_room_for_adoption(&self, name: &Named) {
-        self.rebuild_root(&name.url);
         if !self.config.options.adopt || !is_database(&OsFiles::default(), &name.file) {
             return;
         }
+        self.rebuild_root(&name.url);
         let is_abandoned = self.catalog.abandon_remains(&name.url);
         if is_abandoned {
             log!(

@@ -161,7 +161,7 @@ fn finish_unless_written(
     );
     let Fenced { takeover, record } = fence(&mut plan, mark, Some(earlier))?;
     ensure!(record.id == earlier.id, "a database was written meanwhile");
-    apply(plan, takeover, mark, true, &mut Outcome::default())?;
+    apply(plan, takeover, mark, true, &mut Outcome { undo_at: earlier.undo_ms.map(Millis), ..Outcome::default() })?;
     if let Some(undo_ms) = earlier.undo_ms {
         eprintln!("highwater: undo it with {}", command(subject, Millis(undo_ms)));
     }
@@ -199,6 +199,9 @@ fn apply(
 ) -> Result<()> {
     const AT_FILES: &str = "the rollback stopped at the other files";
     let (at_ms, created_later) = (plan.at.0, plan.later_names());
+    if let Some((takeover, undo_at)) = takeover.as_mut().zip(outcome.undo_at) {
+        takeover.set_undo_time(undo_at.0);
+    }
     let returned = takeover.as_mut().map_or(Ok(0), |it| it.bring_back_deleted(at_ms, &created_later));
     let returned = returned.map_err(failure).context(AT_FILES)?;
     for step in plan.steps {

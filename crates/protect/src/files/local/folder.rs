@@ -5,7 +5,7 @@ use super::disk::Disk;
 use super::index::Index;
 use super::journal::Journal;
 use super::mappings;
-use super::plan::LastRun;
+use super::plan::{Claimed, LastRun};
 use super::position::Position;
 use super::recent_deletions;
 use crate::error::{Error, Result};
@@ -44,6 +44,8 @@ pub(crate) struct Record {
     pub incarnation: u64,
     /// The last run, and the starts since then that were interrupted.
     pub writers: Vec<WriterId>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub claimed: Option<Claimed>,
     /// The last run has synced its position before each append, and has kept a journal.
     #[serde(rename = "synced", skip_serializing_if = "std::ops::Not::not")]
     pub is_synced: bool,
@@ -314,6 +316,7 @@ impl Folder {
             is_same_boot: record.boot == boot(),
             is_same_folder: record.is_of_folder_in(&self.root) && record.mounts == *mounts,
             closed_ms: record.closed_ms,
+            claimed: record.claimed,
         })
     }
 

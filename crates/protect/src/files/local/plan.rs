@@ -6,6 +6,7 @@
 use crate::files::catalog::{Catalog, WriterId};
 use crate::files::entry::{Entry, Kind, Stat};
 use crate::files::name::Name;
+use serde::{Deserialize, Serialize};
 
 /// A file system loses unsynced data in blocks of this size.
 pub(crate) const BLOCK_BYTES: u64 = 4_096;
@@ -44,9 +45,26 @@ pub(crate) struct LastRun {
     pub is_same_boot: bool,
     pub is_same_folder: bool,
     pub closed_ms: Option<u64>,
+    /// `None` if an earlier release has run.
+    pub claimed: Option<Claimed>,
+}
+
+/// When a run has claimed its catalog.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Claimed {
+    pub epoch: u64,
+    pub time_ms: u64,
 }
 
 impl LastRun {
+    /// Whether the catalog has lost all of that run, and has had no writer since. Its older claim must then not pass
+    /// for a later machine's.
+    pub fn is_ahead_of(&self, catalog: &Catalog) -> bool {
+        // A catalog that has gone back further can have been claimed again under a lower epoch.
+        let is_later = |own: Claimed| own.epoch > catalog.claim.epoch && own.time_ms >= catalog.time_ms;
+        self.claimed.is_some_and(is_later) && self.cuts >= catalog.cuts
+    }
+
     /// Whether the directory has everything that a damaged catalog may have lost before this offset. Nothing could
     /// show there that a file is torn.
     pub fn is_intact_up_to(&self, offset: u64) -> bool {
@@ -61,7 +79,7 @@ pub(crate) fn origin(catalog: &Catalog, last: Option<&LastRun>) -> Origin {
     let Some(last) = last else { return Origin::Unknown };
     // Only a crash during a run can have lost a number that was not synced.
     let is_number_sure = last.end.is_some() || last.is_same_boot || last.closed_ms.is_some();
-    let has_claimed_last = last.writers.contains(&catalog.claim.writer);
+    let has_claimed_last = last.writers.contains(&catalog.claim.writer) || last.is_ahead_of(catalog);
     if !has_claimed_last || (last.cuts < catalog.cuts && is_number_sure) {
         Origin::Outdated
     } else if !last.is_same_folder || !is_number_sure {
@@ -203,6 +221,7 @@ mod tests {
     fn origins(words: &str) -> Vec<Origin> {
         let catalog = Catalog { cuts: 5, claim: Claim { epoch: 2, writer: 7 }, ..Catalog::default() };
         let own = LastRun {
+            claimed: None,
             writers: vec![7],
             cuts: 5,
             end: Some(2),

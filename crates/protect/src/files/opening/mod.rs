@@ -22,7 +22,7 @@ use crate::files::local::disk::{Disk, Scan};
 use crate::files::local::folder::{Folder, Record};
 use crate::files::local::index::Index;
 use crate::files::local::journal::{FIRST_PASS, Journal};
-use crate::files::local::plan::{self, Action, Crash, Finding, Origin, decide};
+use crate::files::local::plan::{self, Action, Claimed, Crash, Finding, LastRun, Origin, decide};
 use crate::files::local::position::Position;
 use crate::files::losses;
 use crate::files::name::Name;
@@ -58,7 +58,7 @@ pub(crate) struct Opening {
     ahead: Option<Plan>,
     /// The catalog is only what could be read of it.
     pub(in crate::files) is_damaged: bool,
-    /// The disk has stored the end of that damaged catalog, and has ended in order.
+    /// The catalog has lost changes that this disk has stored before an orderly end.
     outlasts_damage: bool,
     /// Precedes every change of this start.
     began_ms: u64,
@@ -126,8 +126,12 @@ impl Opening {
             Err(error) if is_damage(&error) => (store.salvage()?, Some(error)),
             loaded => (loaded?, None),
         };
-        let last = self.folder.locked().last_run(store.incarnation.get(), &self.mounts());
+        let last = self.last_run(&store);
         self.origin = plan::origin(&replay.catalog, last.as_ref());
+        if let Some(last) = last.as_ref().filter(|last| last.is_ahead_of(&replay.catalog)) {
+            log!("warning: {} has lost the files' changes of the last run here, which are uploaded again", self.url);
+            self.outlasts_damage = last.closed_ms.is_some();
+        }
         if let Some(error) = damage {
             let is_last = last.as_ref().is_some_and(|last| last.is_intact_up_to(replay.changed_until));
             if !is_last && !self.options.adopt {
@@ -140,6 +144,8 @@ impl Opening {
             self.outlasts_damage = is_last && last.as_ref().is_some_and(|last| last.closed_ms.is_some());
             damage::keep_members(&mut replay.catalog, &self.url, &self.options)?;
             log!("warning: {}", damage::describe_gap(&store).unwrap_or_else(|| error.to_string()));
+            // The repaired catalog must not pass for the state of a time whose changes it has lost.
+            replay.catalog.time_ms = replay.catalog.time_ms.max(self.began_ms);
             // Lost cuts still count, so that an older copy of the directory keeps its lower number.
             replay.catalog.cuts = replay.catalog.cuts.max(last.map_or(1, |last| last.cuts));
         }
@@ -147,9 +153,12 @@ impl Opening {
         Ok(())
     }
 
-    /// Whether the databases, like the files, must become the stored ones.
-    pub fn sets_commits_aside(&self) -> bool {
-        self.sets_commits_aside
+    /// Whether this database, like the files, must become the stored one.
+    pub fn has_outdated(&self, database: &Path) -> bool {
+        // This disk's last run has stored it as a plain file, if at all.
+        let was_plain =
+            || self.origin == Origin::Outdated && self.has_run() && !has_stream(&OsFiles::default(), database);
+        self.sets_commits_aside || (!self.options.adopt && was_plain())
     }
 
     /// Until [`Self::choose_databases`], which may find that it is adopted.
@@ -164,12 +173,13 @@ impl Opening {
 
     /// Whether the directory has ever claimed this catalog.
     fn has_run(&self) -> bool {
-        let incarnation = self.replay.as_ref().map(|replay| replay.store.incarnation.get());
-        self.folder
-            .locked()
-            .record
-            .as_ref()
-            .is_some_and(|it| Some(it.incarnation) == incarnation && !it.writers.is_empty())
+        self.replay.as_ref().and_then(|replay| self.last_run(&replay.store)).is_some_and(|it| !it.writers.is_empty())
+    }
+
+    /// `None` if the directory has run with another catalog. A restored server continues the one that it has backed up.
+    fn last_run(&self, store: &Store) -> Option<LastRun> {
+        let (mounts, folder) = (self.mounts(), self.folder.locked());
+        [store.incarnation].into_iter().chain(store.restored_from).find_map(|it| folder.last_run(it.get(), &mounts))
     }
 
     /// The position of a directory that has just been made equal to the catalog.
@@ -509,7 +519,8 @@ impl Opening {
     fn record_run(&self, has_contents: bool) -> Result<()> {
         let Replay { catalog, store, .. } = self.replay.as_ref().expect("the catalog is claimed");
         let mut folder = self.folder.locked();
-        folder.record = Some(self.record(catalog, store));
+        let claimed = Some(Claimed { epoch: catalog.claim.epoch, time_ms: now_ms().max(catalog.time_ms) });
+        folder.record = Some(Record { claimed, ..self.record(catalog, store) });
         folder.set_position(self.position());
         if has_contents || folder.exists() { folder.save(true) } else { Ok(()) }
     }

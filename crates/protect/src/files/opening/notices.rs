@@ -94,7 +94,7 @@ impl Opening {
             );
         }
         if let (Origin::Own, true, Some(names)) =
-            (self.origin, self.is_damaged, list(plan.with(Action::RecordDeletion)))
+            (self.origin, self.outlasts_damage, list(plan.with(Action::RecordDeletion)))
         {
             log!("the stored list of files has lost the deletion of these paths, and they stay deleted: {names}");
         }

@@ -25,6 +25,8 @@ const LOADS_MAX: usize = 3;
 pub(crate) struct Store {
     pub remote: CatalogStream,
     pub incarnation: Incarnation,
+    /// The one that it continues, if its server was restored from a backup.
+    pub restored_from: Option<Incarnation>,
     /// A move had closed the stream when it was found.
     pub is_closed: bool,
     /// Reads go on after damage in the catalog, and so may give a state that never existed.
@@ -62,7 +64,7 @@ impl Past {
 
 impl Store {
     pub fn new(remote: CatalogStream, incarnation: Incarnation) -> Self {
-        Self { remote, incarnation, is_closed: false, skips_damage: false, damage: Arc::default() }
+        Self { remote, incarnation, restored_from: None, is_closed: false, skips_damage: false, damage: Arc::default() }
     }
 
     pub fn skipping_damage(&self) -> Self {
@@ -85,7 +87,9 @@ impl Store {
     }
 
     pub fn find(remote: CatalogStream) -> Result<Option<Self>> {
-        Ok(remote.head()?.map(|head| Self { is_closed: head.closed, ..Self::new(remote, head.incarnation) }))
+        let Some(head) = remote.head()? else { return Ok(None) };
+        let restored_from = head.previous.map(|(incarnation, _)| incarnation);
+        Ok(Some(Self { is_closed: head.closed, restored_from, ..Self::new(remote, head.incarnation) }))
     }
 
     pub fn create(url: &str, options: &Options) -> Result<Self> {

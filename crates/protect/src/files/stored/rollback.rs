@@ -67,7 +67,7 @@ impl Stored {
     pub fn take_over(&self) -> Result<Takeover, Error> {
         let writer = Writer::claim(self.store.clone(), random() & ROLLBACK_ID_MAX, self.catalog.claim, None)?;
         let current = self.with_catalog(self.store.load()?.catalog);
-        Ok(Takeover { writer, current })
+        Ok(Takeover { writer, current, undo_ms: None })
     }
 }
 
@@ -75,6 +75,7 @@ impl Stored {
 pub struct Takeover {
     writer: Writer,
     current: Stored,
+    undo_ms: Option<u64>,
 }
 
 impl Takeover {
@@ -82,6 +83,11 @@ impl Takeover {
     #[must_use]
     pub fn last_time_ms(&self) -> u64 {
         self.current.catalog.time_ms
+    }
+
+    /// Notes the last time before the rollback has changed a database. A restore to any time inside it gives that state.
+    pub fn set_undo_time(&mut self, time_ms: u64) {
+        self.undo_ms = Some(time_ms);
     }
 
     /// Sets the window of the files.
@@ -121,7 +127,8 @@ impl Takeover {
         changes.push(Change::DismissLosses);
         changes
             .extend(marks.iter().filter(|it| !matches!(it, Change::Pending(name) if has_later_version(name))).cloned());
-        self.writer.append(&[Cut::at(now_ms(), changes)])?;
+        let cut = Cut::at(now_ms(), changes);
+        self.writer.append(&[Cut { since_ms: self.undo_ms.unwrap_or(cut.since_ms), ..cut }])?;
         Ok(count)
     }
 }

@@ -94,6 +94,7 @@ fn record_of_version_1_is_read_and_written_unchanged() {
         include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/files-1.json")),
         include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/files-1-logs.json")),
         include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/files-1-added-patterns.json")),
+        include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/files-1-claimed.json")),
     ] {
         assert_eq!(serde_json::to_string(&serde_json::from_str::<Record>(golden).unwrap()).unwrap(), golden.trim_end());
     }

@@ -359,3 +359,15 @@ fn a_lost_part_of_the_catalog_brings_no_deleted_path_back() {
         }
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_repaired_catalog_does_not_pass_for_the_time_that_it_has_lost() {
+    let (place, gated) = running(Kind::Folder);
+    gated.capture.stop();
+    let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
+    Harm::Lose.apply(slots(&place, "").last().unwrap());
+    place.run("protect URL new/ --adopt -- true").ok();
+    place.run(&format!("db restore URL then/ --at {time}")).fails(6, &["missing or outdated"]);
+    place.run(&format!("db rollback URL --at {time} --yes")).fails(1, &["damaged"]);
+}

@@ -170,3 +170,36 @@ fn a_database_that_a_fenced_program_creates_is_set_aside() {
         assert_eq!(listed(&place, "URL"), "a.db b.db photo");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_plain_file_gives_way_to_the_database_that_has_taken_its_name() {
+    let place = two_databases("--files");
+    stock_write(&place.path("upload.db"), "CREATE TABLE other (x)");
+    place.run("protect URL one/ -- mv upload.db one/c.db").ok();
+    assert!(!place.path("one/c.db-capture").exists());
+    place.run("protect URL two/ -- rm two/c.db").ok();
+    place.sql("URL two/", "two/c.db", CREATE).ok();
+    assert_eq!(place.sql("URL one/", "one/c.db", ROWS).ok(), "1\n");
+    place.run("db export-lost one/c.db").ok();
+    assert_eq!(stock(&place.path("one/c.lost.db"), ".tables"), "other\n");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_directory_that_has_rejoined_a_restored_server_keeps_its_later_files() {
+    let mut place = Place::new(Kind::Server);
+    write(&place, "data/page", "first");
+    place.sql("URL data/ --files", "data/a.db", CREATE).ok();
+    place.run(&format!("backup {} backup", place.server_url)).ok();
+    write(&place, "data/page", "second");
+    place.sql("URL data/", "data/a.db", &insert(2)).ok();
+    place.server().terminate();
+    let data = place.server().data.clone();
+    fs::remove_dir_all(&data).unwrap();
+    place.run(&format!("restore backup --data {}", data.display())).ok();
+    place.server().restart();
+    place.follow(place.run("db rejoin data/").fails(1, &["rejoined"]), "protect").ok();
+    assert_eq!(place.sql("URL new/", "new/a.db", ROWS).ok(), "1,2\n");
+    assert_eq!(super::read(&place, "new/page").unwrap(), "second");
+}

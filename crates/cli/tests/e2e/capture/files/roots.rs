@@ -47,7 +47,8 @@ fn advice_for_a_lost_or_corrupt_root_loses_nothing() {
                 // The refused start may have downloaded files, which are no directory to adopt.
                 Harm::Cut => {
                     drop(std::fs::remove_file(place.path("new/first")));
-                    place.run("protect URL new/ --adopt -- true").fails(0, &["is rebuilt"]);
+                    place.run("db dismiss URL").ok();
+                    place.run("protect URL new/ --adopt -- true").ok();
                 }
                 Harm::Flip => _ = place.run("protect URL data/ --adopt -- true").fails(0, &["is rebuilt"]),
             }
@@ -170,4 +171,26 @@ fn that_disk_undoes_no_write_of_a_machine_that_has_run_since() {
     place.sql("URL new/", "new/a.db", &insert(4)).ok();
     place.run("protect URL data/ -- true");
     assert_eq!(place.restored("URL/a.db"), "1,2,3,4");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_disk_is_not_older_than_a_catalog_that_has_lost_its_whole_run() {
+    for has_later_writer in [false, true] {
+        let place = Place::new(Kind::Folder);
+        write(&place, "data/page", "first");
+        write(&place, "data/deleted", "deleted");
+        place.run("protect URL data/ --files -- true").ok();
+        replace_folder(&place.path("replica"), &place.path("saved"));
+        place.run("protect URL data/ -- rm data/deleted").ok();
+        write(&place, "data/page", "second");
+        place.run("protect URL data/ -- true").ok();
+        replace_folder(&place.path("saved"), &place.path("replica"));
+        if has_later_writer {
+            place.run("protect URL new/ -- cp new/deleted new/page").ok();
+        }
+        place.run("protect URL data/ -- true").ok();
+        let expected = if has_later_writer { ("deleted", "deleted page") } else { ("second", "page") };
+        assert_eq!((&*super::read(&place, "data/page").unwrap(), &*super::listed(&place, "URL")), expected);
+    }
 }

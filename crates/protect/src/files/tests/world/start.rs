@@ -74,8 +74,15 @@ impl World {
         self.starts.lines += &lines;
         let local = Tree::from_iter(self.paths.keys().map(|path| (path.clone(), self.local(path))));
         let (stored, cuts) = (self.stored_tree(), self.stored.cuts);
-        let own =
-            LastRun { writers: vec![0], cuts, end: Some(0), is_same_boot: true, is_same_folder: true, closed_ms: None };
+        let own = LastRun {
+            writers: vec![0],
+            cuts,
+            end: Some(0),
+            is_same_boot: true,
+            is_same_folder: true,
+            closed_ms: None,
+            claimed: None,
+        };
         let rebooted = LastRun { is_same_boot: false, ..own.clone() };
         let snapshot = self.starts.snapshot.replace((local.clone(), cuts));
         let holds = match (self.starts.random.below(5), snapshot) {

@@ -187,10 +187,12 @@ impl Examination {
         let is_other_folder = state.folder != Identity::at(&context.folder);
         // A database of one page has no table.
         let is_blank = self.image.as_ref().is_some_and(|image| image.pages <= 1);
+        // Its rows may name files that the start sets aside. A file that is open cannot be replaced.
+        let is_outdated = context.setup.as_ref().is_some_and(|setup| setup.is_outdated) && !facts.is_open;
         facts.origin = match state.source {
             _ if state.overwritten || !state.replaces.is_empty() => Origin::Replaced,
             None if past.has_last => Origin::Copied,
-            None if is_blank => Origin::Replaced,
+            None if is_blank || is_outdated => Origin::Replaced,
             None => Origin::NeverCaptured,
             source if source == Identity::at(&context.source.database) => Origin::Followed,
             Some(_) if is_other_folder => Origin::Copied,
@@ -199,8 +201,6 @@ impl Examination {
         let has_moved = state.base_checksum.is_some_and(|base| base != meta.checkpoint.checksum);
         // Such a mirror does not show how far this file had got.
         let is_other_mirror = state.is_mirror_new() || (is_other_folder && facts.origin == Origin::Followed);
-        // Its rows may name files that the start sets aside. A file that is open cannot be replaced.
-        let is_outdated = context.setup.as_ref().is_some_and(|setup| setup.is_outdated) && !facts.is_open;
         facts.writer = if meta.stop.is_some() || is_outdated {
             Writer::Another
         } else if !has_moved || past.has_last {

@@ -4,16 +4,13 @@
 //! or a response beside unchanged files waits for no other thread.
 
 use super::cut::{Inbox, Touch};
-use super::entry::{Kind, Stamp};
-use super::local::disk::{Disk, as_changed, stat_of};
+use super::local::disk::{Disk, as_changed};
 use super::local::journal::Journal;
-use super::local::mappings::holds_data;
 use super::local::mounts::Mounts;
 use super::local::recent_deletions::RecentDeletions;
 use super::move_warnings::MoveWarnings;
 use super::name::Name;
-use super::new_opens::{NewOpens, SCANNED_AFTER_MS};
-use super::open_files::{OpenFiles, RECENT_MAX};
+use super::silent_writes::SilentWrites;
 use super::store::writer::{Activity, Writer};
 use super::system::now_ms;
 use crate::error::{Error, Result};
@@ -34,17 +31,13 @@ const END_POLL: Duration = Duration::from_secs(5);
 /// The time between two reads of a busy queue. Commits alone cause events too, which no start needs.
 const FILE_EVENT_REST: Duration = Duration::from_millis(1);
 const DATABASE_EVENT_REST: Duration = Duration::from_millis(10);
-/// In further folders, only a scan finds the open files. The user's watches are limited, and other programs need some.
-const USE_WATCHES_MAX: usize = 2_048;
 
 pub(crate) struct Barrier {
     pub disk: Disk,
     pub mounts: Mutex<Mounts>,
     watched: Mutex<(Watcher, Inbox)>,
     /// Locked after `watched`.
-    pub(super) open_files: Mutex<OpenFiles>,
-    /// Locked last. It has a queue of its own, because a program that reads many files must not overflow that of writes.
-    uses: Mutex<Option<(Watcher, NewOpens)>>,
+    pub(super) silent_writes: Mutex<SilentWrites>,
     pub journal: Mutex<Journal>,
     /// Locked after `watched`.
     pub(super) recent_deletions: Mutex<RecentDeletions>,
@@ -81,8 +74,7 @@ impl Barrier {
             mounts: Mutex::new(Mounts::new(&disk)),
             disk,
             watched: Mutex::new((watcher, Inbox::new(now_ms()))),
-            open_files: Mutex::default(),
-            uses: Mutex::new(Watcher::new().ok().map(|watcher| (watcher, NewOpens::default()))),
+            silent_writes: Mutex::new(SilentWrites::new()),
             journal: Mutex::default(),
             recent_deletions: Mutex::new(RecentDeletions::new()),
             has_unsynced_changes: false.into(),
@@ -99,13 +91,28 @@ impl Barrier {
         })
     }
 
-    /// Adds every event so far first.
+    /// Adds every change so far first.
     pub fn inbox<T>(&self, use_it: impl FnOnce(&mut Inbox) -> T) -> T {
         let (watcher, inbox) = &mut *self.watched.locked();
         let time_ms = now_ms();
+        self.add_events(watcher, inbox);
+        for name in self.silent_writes.locked().find(&self.disk, inbox) {
+            self.add(inbox, name, Touch::Changed);
+        }
+        inbox.mark_drained(time_ms);
+        use_it(inbox)
+    }
+
+    /// Like [`Self::inbox`] without the writes that cause no event, for a caller that confirms nothing.
+    pub fn events<T>(&self, use_it: impl FnOnce(&mut Inbox) -> T) -> T {
+        let (watcher, inbox) = &mut *self.watched.locked();
+        self.add_events(watcher, inbox);
+        use_it(inbox)
+    }
+
+    fn add_events(&self, watcher: &mut Watcher, inbox: &mut Inbox) {
         let mut closed = BTreeSet::new();
         let mut touched = Vec::new();
-        let open = |name: &Name| self.disk.open_after_append(name);
         let on_move = |old: &Path, new: &Path| self.move_warnings.check(&self.disk, old, new);
         match watcher.read_events(|path| _ = closed.insert(path.to_owned()), on_move) {
             Ok(Some(paths)) => {
@@ -126,21 +133,23 @@ impl Barrier {
                 self.recent_deletions.locked().discard(&self.disk.root);
             }
         }
-        // Invariant 10: the files of a lost mount look deleted.
-        let has_other_mounts = self.mounts.locked().find_change(&self.disk).is_some();
-        if !has_other_mounts {
+        if self.mounts.locked().find_change(&self.disk).is_some() {
+            // No watch covers what is there now, so nothing passes. The cut that this starts stops the program.
+            inbox.events.has_new_members = true;
+        } else {
+            // Invariant 10: the files of a lost mount would look deleted.
             let names = touched.iter().map(|(name, _)| name.clone());
             self.recent_deletions.locked().follow(&self.disk, names, inbox.next_pass());
         }
-        let silent = self.find_silent_writes(&touched, inbox).into_iter().map(|name| (name, Touch::Changed));
-        for (name, touch) in touched.into_iter().chain(silent) {
-            self.has_unsynced_changes.store(true, SeqCst);
-            inbox.add(name, touch, open);
+        self.silent_writes.locked().note_events(&self.disk, &touched);
+        for (name, touch) in touched {
+            self.add(inbox, name, touch);
         }
-        // No watch covers what is there now, so nothing passes. The cut that this starts stops the program.
-        inbox.events.has_new_members |= has_other_mounts;
-        inbox.mark_drained(time_ms);
-        use_it(inbox)
+    }
+
+    fn add(&self, inbox: &mut Inbox, name: Name, touch: Touch) {
+        self.has_unsynced_changes.store(true, SeqCst);
+        inbox.add(name, touch, |name| self.disk.open_after_append(name));
     }
 
     /// Reads each event soon after it comes, until the run ends. A kill loses those that are still in the kernel's queue.
@@ -148,7 +157,7 @@ impl Barrier {
         let queue = self.watched.locked().0.queue()?;
         while !self.has_ended() {
             if queue.await_event(END_POLL) {
-                let is_busy = self.inbox(|inbox| !inbox.events.is_empty());
+                let is_busy = self.events(|inbox| !inbox.events.is_empty());
                 std::thread::sleep(if is_busy { FILE_EVENT_REST } else { DATABASE_EVENT_REST });
             }
         }
@@ -157,7 +166,7 @@ impl Barrier {
 
     /// Adds databases that have left their names to the journal.
     pub fn note_departures(&self, files: &[PathBuf]) {
-        self.inbox(|inbox| {
+        self.events(|inbox| {
             let mut journal = self.journal.locked();
             for name in files.iter().filter_map(|file| Name::within(&self.disk.root, file)) {
                 journal.note_database(&name, inbox.next_pass());
@@ -167,83 +176,32 @@ impl Barrier {
 
     /// A database that the catalog still lists as deleted, because an earlier one had its name.
     pub fn first_unrecorded_successor(&self) -> Option<Name> {
-        self.inbox(|inbox| self.deleted_databases.locked().iter().find(|name| inbox.is_database(name)).cloned())
+        self.events(|inbox| self.deleted_databases.locked().iter().find(|name| inbox.is_database(name)).cloned())
     }
 
-    /// Invariant 2: the open files that have changed although they are not among the events.
-    fn find_silent_writes(&self, events: &[(Name, Touch)], inbox: &Inbox) -> Vec<Name> {
-        let mut open_files = self.open_files.locked();
-        let (known, new): (Vec<_>, Vec<_>) = events.iter().partition(|(name, _)| open_files.contains(name));
-        let unclosed = new.into_iter().filter(|(name, touch)| *touch == Touch::Changed && holds_data(name.path()));
-        for (name, _) in known.into_iter().chain(unclosed.take(RECENT_MAX)) {
-            if let Some(stamp) = self.stamp_of(name) {
-                open_files.note_event(name.clone(), stamp);
-            }
-        }
-        let is_database = |name: &Name| name.belongs_to(|it| inbox.is_database(it));
-        let mut written = open_files.compare(|name| if is_database(name) { None } else { self.stamp_of(name) });
-        for name in self.find_writes_after_opens(events, |name| is_database(name) || open_files.contains(name)) {
-            if let Some(stamp) = self.stamp_of(&name) {
-                open_files.note_event(name.clone(), stamp);
-            }
-            open_files.wants_scan = true;
-            written.push(name);
-        }
-        written
-    }
-
-    /// The same for the files that no scan has found open yet, unless they are followed otherwise.
-    fn find_writes_after_opens(&self, events: &[(Name, Touch)], is_followed: impl Fn(&Name) -> bool) -> Vec<Name> {
-        let mut uses = self.uses.locked();
-        let Some((watcher, opens)) = uses.as_mut() else { return Vec::new() };
-        let time_ms = now_ms();
-        events.iter().for_each(|(name, _)| opens.note_event(name, time_ms));
-        watcher.read_uses(|path, kind| {
-            if let Some(name) = Name::within(&self.disk.root, &path).filter(|name| !is_followed(name)) {
-                opens.note_use(name, kind);
-            }
-        });
-        let is_awaited = |name: &Name| !is_followed(name) && holds_data(name.path()) && !self.disk.ignores(name);
-        opens.take_written(time_ms, |name| Some(is_awaited(name).then(|| self.stamp_of(name))??.changed_ms()))
-    }
-
-    /// The files of a new folder may have been opened before its watch, and then have no event.
     pub fn note_listing(&self, folder: &Name, names: &[Name]) {
-        let is_new = |stamp: &Stamp| now_ms().abs_diff(stamp.changed_ms()) < SCANNED_AFTER_MS;
-        if !self.disk.stat(folder).is_ok_and(|stat| stat.is_some_and(|stat| is_new(&stat.stamp))) {
-            return;
-        }
-        let (watched, mut open_files) = (self.watched.locked(), self.open_files.locked());
-        let is_file = |name: &&Name| !name.belongs_to(|it| watched.1.is_database(it)) && !self.disk.ignores(name);
-        for name in names.iter().filter(is_file).filter(|name| holds_data(name.path())).take(RECENT_MAX) {
-            if let Some(stamp) = self.stamp_of(name).filter(is_new)
-                && !open_files.contains(name)
-            {
-                open_files.note_event(name.clone(), stamp);
-            }
-        }
-    }
-
-    fn stamp_of(&self, name: &Name) -> Option<Stamp> {
-        let stat = stat_of(&self.disk.path(name).symlink_metadata().ok()?)?;
-        (stat.kind == Kind::File).then_some(stat.stamp)
+        let watched = self.watched.locked();
+        self.silent_writes.locked().note_listing(&self.disk, &watched.1, folder, names);
     }
 
     pub fn watch(&self, folder: &Name) -> io::Result<()> {
-        let (path, mut watched, mut uses) = (self.disk.path(folder), self.watched.locked(), self.uses.locked());
-        if let Some((watcher, _)) = uses.as_mut().filter(|(watcher, _)| watcher.count_folders() < USE_WATCHES_MAX) {
-            // A scan still finds its open files.
-            drop(watcher.watch(&path, Watch::Uses));
-        }
+        let (path, mut watched) = (self.disk.path(folder), self.watched.locked());
+        let mut silent_writes = self.silent_writes.locked();
+        silent_writes.watch(&path);
+        // That is how inotify reports its limit.
+        let is_at_limit = |error: &io::Error| error.kind() == io::ErrorKind::StorageFull;
         let mut result = watched.0.watch(&path, Watch::Everything);
-        // The watches of writes matter more.
-        if result.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::StorageFull) && uses.take().is_some() {
+        if result.as_ref().is_err_and(is_at_limit) {
+            // The watches of writes matter more.
+            silent_writes.end_watches();
             result = watched.0.watch(&path, Watch::Everything);
         }
-        result.map_err(|error| match error.kind() {
-            // That is how inotify reports its limit.
-            io::ErrorKind::StorageFull => io::Error::other("it cannot be watched; raise fs.inotify.max_user_watches"),
-            _ => as_changed(error),
+        result.map_err(|error| {
+            if is_at_limit(&error) {
+                io::Error::other("it cannot be watched; raise fs.inotify.max_user_watches")
+            } else {
+                as_changed(error)
+            }
         })
     }
 

@@ -25,6 +25,7 @@ mod open_files;
 mod opening;
 mod reconcile;
 mod running;
+mod silent_writes;
 mod store;
 mod stored;
 mod summary;

@@ -7,8 +7,6 @@ use super::system::CLOCK_TICK_MS;
 use crate::platform::Use;
 use std::collections::BTreeMap;
 
-/// Each response reads the change times of this many files at most. The ones that were opened last count.
-const OPEN_MAX: usize = 16;
 /// A scan has found any open file that is older.
 pub(super) const SCANNED_AFTER_MS: u64 = 15_000;
 
@@ -16,13 +14,11 @@ struct Open {
     descriptors: u32,
     /// A change from this time on has had no event.
     silent_from_ms: u64,
-    number: u64,
 }
 
 #[derive(Default)]
 pub(super) struct NewOpens {
     files: BTreeMap<Name, Open>,
-    opens: u64,
     /// When the uses were last read. Any new one has come later.
     read_ms: u64,
     /// When the latest events of writes were read, if those may share a change time with a new use.
@@ -31,10 +27,8 @@ pub(super) struct NewOpens {
 
 impl NewOpens {
     pub fn note_use(&mut self, name: Name, kind: Use) {
-        self.opens += 1;
-        let new = Open { descriptors: 0, silent_from_ms: self.read_ms.saturating_sub(CLOCK_TICK_MS), number: 0 };
+        let new = Open { descriptors: 0, silent_from_ms: self.read_ms.saturating_sub(CLOCK_TICK_MS) };
         let file = self.files.entry(name.clone()).or_insert(new);
-        file.number = self.opens;
         file.descriptors = match kind {
             Use::Opened => file.descriptors + 1,
             Use::Closed => file.descriptors.saturating_sub(1),
@@ -49,21 +43,20 @@ impl NewOpens {
         self.events_ms.insert(name.clone(), now_ms);
     }
 
-    /// Removes and returns the files that have changed without an event. The uses were read after `read_ms`.
+    /// The files that have changed without an event since the last call. The uses were read after `read_ms`.
     /// `changed_ms` is `None` for a file that need not be followed.
-    pub fn take_written(&mut self, read_ms: u64, changed_ms: impl Fn(&Name) -> Option<u64>) -> Vec<Name> {
-        let mut numbers = Vec::from_iter(self.files.values().map(|file| file.number));
-        numbers.sort_unstable();
-        let first_kept = numbers.len().checked_sub(OPEN_MAX).map_or(0, |index| numbers[index]);
+    pub fn find_written(&mut self, read_ms: u64, changed_ms: impl Fn(&Name) -> Option<u64>) -> Vec<Name> {
         let mut written = Vec::new();
         self.files.retain(|name, file| {
             let after_event_ms = self.events_ms.get(name).map_or(0, |event_ms| event_ms + 1);
             file.silent_from_ms = file.silent_from_ms.max(after_event_ms);
-            let is_recent = file.number >= first_kept && read_ms.abs_diff(file.silent_from_ms) < SCANNED_AFTER_MS;
+            let is_recent = read_ms.abs_diff(file.silent_from_ms) < SCANNED_AFTER_MS;
             let Some(changed_ms) = is_recent.then(|| changed_ms(name)).flatten() else { return false };
-            let is_written = changed_ms >= file.silent_from_ms;
-            written.extend(is_written.then(|| name.clone()));
-            !is_written
+            if changed_ms >= file.silent_from_ms {
+                file.silent_from_ms = changed_ms + 1;
+                written.push(name.clone());
+            }
+            true
         });
         self.events_ms.retain(|_, event_ms| event_ms.abs_diff(read_ms) <= CLOCK_TICK_MS);
         self.read_ms = read_ms;
@@ -89,28 +82,28 @@ mod tests {
         (0..3).for_each(|number| opens.note_use(name(number), Use::Opened));
         opens.note_use(name(2), Use::Closed);
         // The kernel's clock for change times lags.
-        assert_eq!(opens.take_written(1_010, |it| Some(if *it == name(0) { 5 } else { 998 })), [name(1)]);
-        assert_eq!(opens.take_written(1_500, |_| Some(1_400)), [name(0)]);
-        assert_eq!(opens.take_written(1_600, |_| Some(1_550)), []);
+        assert_eq!(opens.find_written(1_010, |it| Some(if *it == name(0) { 5 } else { 998 })), [name(1)]);
+        assert_eq!(opens.find_written(1_500, |_| Some(1_400)), [name(0), name(1)]);
+        assert_eq!(opens.find_written(1_600, |_| Some(1_400)), []);
     }
 
     #[test]
     fn reading_a_file_right_after_its_event_is_no_write() {
         let mut opens = read_at(1_000);
         opens.note_event(&name(0), 1_002);
-        opens.take_written(1_002, |_| None);
+        opens.find_written(1_002, |_| None);
         opens.note_use(name(0), Use::Opened);
-        assert_eq!(opens.take_written(1_003, |_| Some(1_001)), []);
-        assert_eq!(opens.take_written(1_100, |_| Some(1_050)), [name(0)]);
+        assert_eq!(opens.find_written(1_003, |_| Some(1_001)), []);
+        assert_eq!(opens.find_written(1_100, |_| Some(1_050)), [name(0)]);
     }
 
     #[test]
-    fn the_last_files_are_followed_until_a_scan_has_found_them() {
+    fn files_are_followed_until_a_scan_has_found_them() {
         let mut opens = read_at(1_000);
         (0..100).for_each(|number| opens.note_use(name(number), Use::Opened));
-        opens.take_written(1_010, |_| Some(0));
-        assert!(opens.files.len() == OPEN_MAX && opens.files.contains_key(&name(99)));
-        opens.take_written(1_000 + SCANNED_AFTER_MS, |_| Some(0));
+        opens.find_written(1_010, |_| Some(0));
+        assert_eq!(opens.files.len(), 100);
+        opens.find_written(1_000 + SCANNED_AFTER_MS, |_| Some(0));
         assert!(opens.files.is_empty());
     }
 }

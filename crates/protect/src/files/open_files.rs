@@ -1,14 +1,12 @@
 //! Finds the writes to open files that cause no event: through a brief mapping, or under a name that was deleted.
 //!
-//! Such a write still changes the file's stamp. Each response compares these stamps, so their number is limited.
+//! Such a write still changes the file's stamp. Each response compares these stamps.
 
 use super::entry::Stamp;
 use super::name::Name;
 use std::collections::BTreeMap;
 
-/// Of the files that a scan has found open, those that have changed last are compared.
-const SCANNED_MAX: usize = 48;
-/// The same for the files that have changed without a close, and that a scan may have missed.
+/// Of the files that have changed without a close, and that a scan may have missed, the last ones are compared.
 pub(crate) const RECENT_MAX: usize = 8;
 
 struct OpenFile {
@@ -33,6 +31,11 @@ impl OpenFiles {
         self.files.contains_key(name)
     }
 
+    /// Whether it is compared for as long as it stays open.
+    pub fn was_scanned(&self, name: &Name) -> bool {
+        self.files.get(name).is_some_and(|file| file.event.is_none())
+    }
+
     /// The cut that follows the event reads the file after `stamp` was taken.
     pub fn note_event(&mut self, name: Name, stamp: Stamp) {
         self.events += 1;
@@ -46,10 +49,9 @@ impl OpenFiles {
     }
 
     /// Takes the files that have a writer, each with the stamp that the cuts know.
-    pub fn note_scan(&mut self, mut found: Vec<(Name, Stamp)>) {
-        found.sort_by_key(|(_, stamp)| stamp.changed_ns);
+    pub fn note_scan(&mut self, found: Vec<(Name, Stamp)>) {
         let mut earlier = std::mem::take(&mut self.files);
-        for (name, stamp) in found.into_iter().rev().take(SCANNED_MAX) {
+        for (name, stamp) in found {
             let file = earlier.remove(&name).unwrap_or(OpenFile { stamp, event: None, was_silent: false });
             self.files.insert(name, OpenFile { event: None, ..file });
         }

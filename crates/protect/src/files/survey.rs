@@ -6,7 +6,8 @@ use super::local::disk::{Disk, Scan};
 use super::local::index::Index;
 use super::local::journal::Journal;
 use super::local::plan::{
-    Action, BLOCK_BYTES, Crash, Finding, Origin, decide, has_new_zeros, may_be_cut_short, may_follow, may_replace,
+    Action, BLOCK_BYTES, Crash, Finding, Origin, decide, has_new_zeros, is_other_file, may_be_cut_short, may_follow,
+    may_replace,
 };
 use super::name::Name;
 use super::store::reader::{Store, is_damage};
@@ -129,7 +130,11 @@ impl Survey {
         let Some(stat) = self.scan.paths.get(name).filter(|stat| stat.kind == Kind::File) else { return false };
         match (self.findings.get(name), catalog.entries.get(name)) {
             (Some(Finding::OtherContents), Some(stored)) => {
-                stat.stamp.bytes >= stored.content.bytes() && !disk.extends(name, stat, &stored.content)
+                // A compaction renames a shorter file into place.
+                let is_replaced =
+                    disk.created_ns(name).is_some_and(|created_ns| is_other_file(created_ns, stat, stored));
+                let has_its_end = stat.stamp.bytes >= stored.content.bytes() || (is_replaced && stat.stamp.bytes > 0);
+                has_its_end && !disk.extends(name, stat, &stored.content)
             }
             (Some(Finding::Extra), _) => catalog.obstacle(name) == Obstacle::Program,
             _ => false,

@@ -54,7 +54,9 @@ fn writable_file(line: &[u8]) -> Option<Mapping> {
 /// Processes coordinate through the other files, and rebuild them after a crash.
 pub(crate) fn holds_data(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let is_lock = name.split(['.', '-', '_']).any(|word| word.eq_ignore_ascii_case("lock") || word == "lck");
+    // As in `lock.mdb` and `data.mdb-lock`, but not in `door_lock_events.mdb`.
+    let words = [name.split('.').next(), name.rsplit(['.', '-']).next()];
+    let is_lock = words.into_iter().flatten().any(|word| word.eq_ignore_ascii_case("lock") || word == "lck");
     !is_lock && !name.ends_with("-shm")
 }
 
@@ -75,4 +77,19 @@ pub(crate) fn condition(name: &Name) -> Condition {
          program (in MySQL and MariaDB, with innodb_use_native_aio=0), accept the lag with --files-log, or use --exclude"
     );
     Condition::coded(Code::FilesMapped, text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_usual_names_of_lock_files_hold_no_data() {
+        for name in ["lock.mdb", "data.mdb-lock", "mdbx.lck", "default.realm.lock", "LOCK", "app.db-shm"] {
+            assert!(!holds_data(Path::new(name)), "{name}");
+        }
+        for name in ["data.mdb", "smart_lock_events.mdb", "lock_events.mdb", "door-lock.mdb", "door_lock", "block"] {
+            assert!(holds_data(Path::new(name)), "{name}");
+        }
+    }
 }

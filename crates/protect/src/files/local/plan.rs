@@ -183,16 +183,21 @@ pub(crate) fn may_follow(local: &Stat, stored: &Entry) -> bool {
         && (local.kind != Kind::File || local.stamp.bytes >= stored.content.bytes())
 }
 
-/// Whether a local file that was created at this time has replaced the stored one, as by a rename, and a crash cannot
-/// have cut it short. Such a file has no block of an earlier version.
+/// Whether a local file that was created at this time has replaced the stored one, as by a rename. It then has no block
+/// of an earlier version.
+pub(crate) fn is_other_file(created_ns: i64, local: &Stat, stored: &Entry) -> bool {
+    let (stored_ns, written_ns) = (stored.attributes.modified_ns, local.attributes.modified_ns);
+    local.kind == Kind::File && stored_ns < created_ns && created_ns <= written_ns
+}
+
+/// Whether it [is another file](is_other_file), and a crash cannot have cut it short.
 pub(crate) fn may_replace(created_ns: i64, local: &Stat, name: &Name, catalog: &Catalog) -> bool {
     let stored = &catalog.entries[name];
-    let is_newer = stored.attributes.modified_ns < created_ns && created_ns <= local.attributes.modified_ns;
     // An earlier file may be the stored one itself, if the program has given that an old time.
-    let was_never_stored = created_ns / 1_000_000 > catalog.time_ms.cast_signed() || catalog.pending.contains(name);
+    let was_never_stored = created_ns / 1_000_000 > catalog.time_ms.cast_signed();
     let has_final_length =
         local.stamp.bytes >= stored.content.bytes() || (was_never_stored && !may_be_cut_short(local.stamp.bytes));
-    local.kind == Kind::File && is_newer && has_final_length
+    is_other_file(created_ns, local, stored) && has_final_length
 }
 
 /// Whether a new file has a length at which a crash leaves one, which is most often zero.

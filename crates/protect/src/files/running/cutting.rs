@@ -261,8 +261,8 @@ impl Cutting {
             return;
         }
         let (folder, barrier) = (self.shared.folder.locked(), &self.shared.barrier);
-        barrier.inbox(|inbox| barrier.recent_deletions.locked().forget(&barrier.disk.root, |pass| inbox.covers(pass)));
-        let is_obsolete = barrier.inbox(|inbox| barrier.journal.locked().forget(|pass| inbox.covers(pass)));
+        barrier.events(|inbox| barrier.recent_deletions.locked().forget(&barrier.disk.root, |pass| inbox.covers(pass)));
+        let is_obsolete = barrier.events(|inbox| barrier.journal.locked().forget(|pass| inbox.covers(pass)));
         if is_obsolete {
             folder.remove_journal();
         }

@@ -40,9 +40,9 @@ pub(super) fn take_scans(cutter: &mut Cutter<OsHost>) {
         let awaited = names.filter(|name| holds_data(name.path()) && !cutter.pending.mapped.contains(name));
         let found = awaited.map(|name| (name.clone(), cutter.known.paths()[name].stamp)).collect();
         // The stamps are compared once more before a file is dropped.
-        shared.barrier.inbox(|_| shared.barrier.open_files.locked().note_scan(found));
+        shared.barrier.inbox(|_| shared.barrier.silent_writes.locked().open_files.note_scan(found));
     }
-    let wants_scan = std::mem::take(&mut shared.barrier.open_files.locked().wants_scan);
+    let wants_scan = std::mem::take(&mut shared.barrier.silent_writes.locked().open_files.wants_scan);
     if wants_scan {
         follow(cutter, &scan());
     }

@@ -263,8 +263,8 @@ fn report(shared: &Shared, members: &dyn Members) {
             shared.barrier.activity.progress.fetch_add(uploaded - before, SeqCst);
         }
         // A deletion that waits for commits makes no request, and so shows no trouble in an outage.
-        if shared.barrier.inbox(|inbox| inbox.covers(ticket)) {
-            (ticket, ticket_at) = (shared.barrier.inbox(|inbox| inbox.ticket()), Instant::now());
+        if shared.barrier.events(|inbox| inbox.covers(ticket)) {
+            (ticket, ticket_at) = (shared.barrier.events(|inbox| inbox.ticket()), Instant::now());
         } else if ticket_at.elapsed() >= JOURNAL_DELAY {
             shared.record_deletions();
         }

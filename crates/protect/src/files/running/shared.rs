@@ -137,7 +137,7 @@ impl Shared {
     /// Like [`Self::sync_deletions`], without the other changes.
     pub fn record_deletions(&self) {
         let folder = self.folder.locked();
-        self.barrier.inbox(|_| ());
+        self.barrier.events(|_| ());
         // Invariant 10: the files of a lost mount look deleted.
         if !self.has_its_mounts() {
             return;

@@ -271,6 +271,26 @@ fn a_crash_keeps_a_store_that_was_pending_and_repairs_a_file_that_was_not_writte
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_crash_keeps_a_compacted_store_whose_upload_was_under_way() {
+    let place = Place::new(Kind::S3);
+    write(&place, "data/store", noise(1, 1 << 20));
+    place.run("protect URL data/ --files -- true").ok();
+    let gated = place.gated("URL data/ --files-wait 100KiB");
+    confirm(&gated);
+    place.link.stalls_uploads.store(true, std::sync::atomic::Ordering::SeqCst);
+    write(&place, "compacted", noise(2, 1 << 19));
+    fs::rename(place.path("compacted"), place.path("data/store")).unwrap();
+    confirm(&gated);
+    drop(gated);
+    place.link.stalls_uploads.store(false, std::sync::atomic::Ordering::SeqCst);
+    reboot(&place);
+    place.run("protect URL data/ -- true").fails(0, &["store was pending"]);
+    place.run("db restore URL copy/").ok();
+    assert!(fs::read(place.path("copy/store")).unwrap() == noise(2, 1 << 19));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_new_directory_without_a_database_gets_its_mode_back() {
     let place = Place::new(Kind::Folder);
     place.run("protect URL data/ --files -- sh -c 'chmod 700 data; touch data/table'").ok();

@@ -92,6 +92,39 @@ time.sleep(1000)
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn brief_mappings_of_many_open_files_are_stored_before_their_response() {
+    let place = Place::new(Kind::Folder);
+    let program = "
+import mmap, os, time
+stores = [os.open(f'data/store{number}', os.O_RDWR | os.O_CREAT) for number in range(100)]
+for step in 'old', 'new', 'end':
+    while not os.path.exists(step):
+        time.sleep(0.02)
+    time.sleep(0.02)
+    for store in stores:
+        if step == 'old':
+            os.write(store, b'old')
+        else:
+            with mmap.mmap(store, 0) as mapped:
+                mapped[:] = step.encode()
+    open(step + '.done', 'w')
+time.sleep(1000)
+";
+    let gated = run_python(&place, "", program);
+    for step in ["old", "new", "end"] {
+        // A scan finds the files meanwhile.
+        std::thread::sleep(std::time::Duration::from_secs(if step == "end" { 2 } else { 0 }));
+        confirm(&gated);
+        write(&place, step, "");
+        wait_for(step, || read(&place, &format!("{step}.done")));
+        confirm(&gated);
+        assert!(matches!(place.run(&format!("db restore URL copy-{step}/")).status, 0 | 6));
+        assert!((0..100).all(|number| read(&place, &format!("copy-{step}/store{number}")).unwrap() == step), "{step}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_file_that_can_be_written_with_aio_is_reported_but_a_log_is_not() {
     let place = Place::new(Kind::Folder);
     write(&place, "data/access", "GET /");

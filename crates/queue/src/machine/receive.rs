@@ -256,7 +256,7 @@ impl Machine {
             delivered_at: monotonic,
             deliveries: previous.deliveries.saturating_add(1).max(attempts as u32),
             strict,
-            blame: Blame { excuses: previous.blame.excuses, ..blame },
+            blame: blame.after(&previous.blame),
         };
         queue.delivery.remove(id, detail);
         let old = queue.delivery.set_lease(id, detail, Some(lease));

@@ -88,9 +88,8 @@ impl Machine {
             Settle::Lapse | Settle::SetVisibility(0) => self.lapse(number, id),
             Settle::Extend(seconds) | Settle::SetVisibility(seconds) => {
                 let hold = Hold::Until(self.monotonic + seconds * 1_000);
-                // Its worker is alive, so only what it says now counts.
                 let is_shared = matches!(how, Settle::Extend(_)) && token.ends_with(crashes::SHARED_TOKEN_SUFFIX);
-                let blame = Blame { has_shared_crash: is_shared, ..blame };
+                let blame = blame.extended(self.monotonic.saturating_sub(lease.delivered_at), is_shared);
                 self.change_lease(number, id, |lease| Lease { attempts: with_delivery, hold, blame, ..lease });
             }
             how => return Settlement::Logged { id, attempts: with_delivery, how },
@@ -101,13 +100,14 @@ impl Machine {
     /// Ends a lease whose time has run out. That costs an attempt, unless another job may have crashed its worker.
     pub(super) fn expire_lease(&mut self, number: u64, id: u64) {
         let (queue, chunks) = self.volatile(number);
-        let Lease { attempts, blame, .. } = queue.delivery.leases[&id];
+        let Lease { attempts, blame, hold, delivered_at, .. } = queue.delivery.leases[&id];
+        let Hold::Until(end) = hold else { unreachable!("only a running lease has a deadline") };
         let has_company = queue.delivery.share_crash(id);
         let is_suspect =
             || chunks.detail(id).is_some_and(|detail| crashes::is_suspect(attempts, detail.reason.as_deref()));
         let is_last_retry = crashes::is_last_retry(attempts, queue.stored.settings.max_attempts);
         if blame.is_excused(has_company) && (is_last_retry || is_suspect()) {
-            let blame = Blame { excuses: blame.excuses + 1, is_refunded: true, ..blame };
+            let blame = blame.excused(end.saturating_sub(delivered_at));
             self.change_lease(number, id, |lease| Lease { attempts: attempts - 1, hold: Hold::Lapsed, blame, ..lease });
         } else {
             self.lapse(number, id);

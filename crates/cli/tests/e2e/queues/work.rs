@@ -190,7 +190,37 @@ fn crash_beside_another_job_makes_no_dead_letter() {
     worker.wait().expect("it has ended");
     assert_eq!(expire()["ready"], 2);
     let received = api.call("POST queues/q/receive", json!({"receiveId": "highwater-worker/own/1"})).is(200);
-    assert_eq!([&received["messages"][0]["attempts"], &received["aloneSeconds"]], [3, 40], "{received}");
+    assert_eq!(received["messages"][0]["attempts"], 3, "{received}");
+    // The first limit, 5 s, had run out. The next depends on when the worker was killed.
+    assert!((6..=40).contains(&received["aloneSeconds"].as_u64().unwrap()), "{received}");
+}
+
+#[test]
+fn crashing_job_is_the_only_dead_letter_with_two_attempts() {
+    let folder = folder();
+    let server = Server::start(folder.path());
+    let api = Api::of(&server);
+    api.call("PUT queues/q", json!({"leaseSeconds": 2, "maxAttempts": 2})).is(201);
+    for body in ["huge", "fine"] {
+        api.send("q", body).is(201);
+    }
+    // In the first two workers, the healthy job runs until the crash.
+    let script = r#"job=$(cat); touch $job; if [ $job = huge ] || [ $0 -lt 2 ]; then sleep 60; fi"#;
+    for (start, awaited) in [&["huge", "fine"][..], &["huge", "fine"], &["huge"]].into_iter().enumerate() {
+        let mut work = queue(&server, "work q --concurrency 2 -- sh -c");
+        let mut worker = work.args([script, &start.to_string()]).spawn().expect("it runs");
+        for job in awaited {
+            wait_for("a job's start", || fs::remove_file(folder.path().join(job)).ok());
+        }
+        worker.kill().expect("killed");
+        worker.wait().expect("it has ended");
+        let stats = api.until("queues/q/stats", |stats| stats["leased"] == 0);
+        assert!(start == 2 || stats["ready"] == 2, "{stats}");
+    }
+    api.until("queues/q/stats", |stats| stats["dead"] != 0);
+    let left = api.call("GET queues/q/messages", "").is(200);
+    let dead = left["messages"].as_array().unwrap().iter().filter(|message| message["state"] == "dead");
+    assert_eq!(Vec::from_iter(dead.map(|message| &message["body"])), ["huge"], "{left}");
 }
 
 /// Regression: it took three seconds to notice the hung node, so a short lease ended and its job ran again.

@@ -31,12 +31,17 @@ fn dead_count(spool: &Spool) -> usize {
 #[test]
 fn shared_crash_costs_no_attempt_and_lengthens_the_time_alone() {
     let mut spool = with_suspects(2);
-    for expected_seconds in [30, 240, 1_920] {
+    // Each crash comes after 1,000 s. The limit grows to twice that, and at most eightfold at a time.
+    for expected_seconds in [30, 240, 1_920, 2_030, 2_030] {
         let (both, alone_seconds) = receive(&mut spool, "worker", 2);
         assert_eq!(Vec::from_iter(both.iter().map(|message| message.attempts)), [3, 3]);
         assert_eq!(alone_seconds, Some(expected_seconds));
+        for _ in 0..100 {
+            spool.advance_and_commit(10);
+            assert!(both.iter().all(|message| spool.settle(message, Settle::Extend(LEASE_SECONDS))));
+        }
         // The leases of one worker end at different times.
-        assert!(spool.settle(&both[0], Settle::Extend(2 * LEASE_SECONDS)));
+        assert!(spool.settle(&both[1], Settle::Extend(2 * LEASE_SECONDS)));
         for _ in 0..2 {
             spool.advance_and_commit(LEASE_SECONDS + 1);
         }
@@ -44,6 +49,17 @@ fn shared_crash_costs_no_attempt_and_lengthens_the_time_alone() {
     assert_eq!(receive(&mut spool, "worker", 1).0.len(), 1);
     spool.advance_and_commit(LEASE_SECONDS + 1);
     assert_eq!(dead_count(&spool), 1);
+}
+
+/// Regression: each kill made the limit eight times as long, so a healthy worker took no job for minutes or hours.
+#[test]
+fn kills_soon_after_a_start_do_not_lengthen_the_time_alone() {
+    let mut spool = with_suspects(2);
+    for _ in 0..5 {
+        let (both, alone_seconds) = receive(&mut spool, "worker", 2);
+        assert_eq!((both.len(), alone_seconds), (2, Some(LEASE_SECONDS)));
+        spool.advance_and_commit(LEASE_SECONDS + 1);
+    }
 }
 
 #[test]
@@ -78,7 +94,7 @@ fn job_that_has_ended_is_no_excuse() {
 #[test]
 fn worker_that_never_runs_a_job_alone_does_not_repeat_it_forever() {
     let mut spool = with_suspects(2);
-    for _ in 0..7 {
+    for _ in 0..17 {
         assert_eq!(receive(&mut spool, "worker", 2).0.len(), 2);
         spool.advance_and_commit(LEASE_SECONDS + 1);
     }

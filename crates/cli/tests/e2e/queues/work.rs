@@ -196,6 +196,7 @@ fn crash_beside_another_job_makes_no_dead_letter() {
 }
 
 #[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn crashing_job_is_the_only_dead_letter_with_two_attempts() {
     let folder = folder();
     let server = Server::start(folder.path());

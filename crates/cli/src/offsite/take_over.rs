@@ -6,12 +6,17 @@ use crate::output;
 use anyhow::Result;
 use highwater_client::Verb;
 use serde_json::json;
+use std::time::Duration;
+
+/// The server responds after a restore point, which may need an upload of everything.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(86_400);
 
 pub fn run(target: &Target) -> Result<()> {
     eprintln!(
         "highwater: waiting for a restore point. The upload goes on without this command; see `highwater status`"
     );
-    let response = Server::new(target)?.change(Verb::Post, "/v1/admin/offsite/take-over", &json!({}))?;
+    let server = Server::with_timeout(target, RESPONSE_TIMEOUT)?;
+    let response = server.change(Verb::Post, "/v1/admin/offsite/take-over", &json!({}))?;
     if target.json {
         return output::json(&response);
     }

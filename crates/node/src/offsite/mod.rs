@@ -36,6 +36,7 @@ mod scrub;
 mod service;
 mod source;
 mod stray_runs;
+mod takeover;
 #[cfg(test)]
 mod tests;
 mod timeout;

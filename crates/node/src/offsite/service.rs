@@ -3,7 +3,9 @@
 use super::bucket::Bucket;
 use super::live::Live;
 use super::source::Source as _;
+use super::takeover::{Progress, Takeover};
 use super::uploader::{Options, POLL_MS, Uploader};
+use crate::api::Unavailable;
 use crate::api::offsite::OffsiteStatus;
 use crate::data_dir::cluster_file::ClusterFile;
 use crate::handle::Handle;
@@ -30,6 +32,10 @@ const LAST_ELECTION_MS: u64 = 3_000;
 const LINGER: Duration = Duration::from_millis(300);
 /// How long the uploading node may be unknown before that is reported.
 const ELECTION_MS_MAX: u64 = 15_000;
+/// The time between two attempts of a takeover.
+const TAKEOVER_PAUSE: Duration = Duration::from_millis(250);
+/// A takeover can be repeated. Its first restore point may need an upload of everything.
+const TAKEOVER_RETRY: Retry = Retry { idempotent: true, timeout: Duration::from_secs(86_400), awaits_transfers: false };
 
 /// The off-site backup of a running node.
 pub struct Service {
@@ -68,10 +74,7 @@ impl Service {
                 let pause_ms = uploader.step(&mut live).unwrap_or_else(|| follow_leader(&mut uploader, &mut live));
                 match requests.recv_timeout(Duration::from_millis(pause_ms)) {
                     Ok(OffsiteRequest::Flush(reply)) => _ = flush_for([reply], &mut uploader, &mut live),
-                    Ok(OffsiteRequest::TakeOver(reply)) => {
-                        let result = uploader.take_over(&mut live);
-                        drop(reply.send(result.map_err(|error| error.to_string())));
-                    }
+                    Ok(OffsiteRequest::TakeOver(reply)) => take_over_for(reply, &mut uploader, &mut live),
                     Ok(OffsiteRequest::Stop) | Err(RecvTimeoutError::Disconnected) => break,
                     Err(RecvTimeoutError::Timeout) => {}
                 }
@@ -105,7 +108,7 @@ impl Service {
 impl Handle {
     /// See [`Uploader::take_over`]. Any node takes the call, and repeating it changes nothing.
     /// # Errors
-    /// `Conflict` if there is no off-site backup, or its round fails.
+    /// `Conflict` if there is no off-site backup, or its rounds keep failing. `Unavailable` if no node uploads.
     pub async fn take_over_offsite(&self) -> Result<(), ClusterError> {
         if crate::data_dir::rehearsal::is_on() {
             let why =
@@ -115,11 +118,25 @@ impl Handle {
         if !self.routes().topology.supports(V10) {
             return Err(Rejection::Conflict("a takeover needs every node to be upgraded".to_owned()).into());
         }
-        let local = || async { Ok(self.shared.backups.take_over_offsite().await) };
-        let result = self
-            .routed(self.number_of(PartitionId::Control), Retry::SNAPSHOT, || Request::OffsiteTakeOver, local)
-            .await?;
-        Ok(result.map_err(Rejection::Conflict)?)
+        let control = self.number_of(PartitionId::Control);
+        let mut leaderless_since = None;
+        loop {
+            let request = || Request::OffsiteTakeOver;
+            let response = self.routed(control, TAKEOVER_RETRY, request, || self.take_over_offsite_here()).await;
+            let now = self.shared.clock.monotonic();
+            let is_election = matches!(response, Err(Unavailable::NoLeader { .. }));
+            if !is_election || now >= *leaderless_since.get_or_insert(now) + ELECTION_MS_MAX {
+                return Ok(response?.map_err(Rejection::Conflict)?);
+            }
+            self.check_running()?;
+            tokio::time::sleep(TAKEOVER_PAUSE).await;
+        }
+    }
+
+    /// Runs a takeover on this node. `NoLeader` makes the caller repeat it on the node that uploads by then.
+    pub(crate) async fn take_over_offsite_here(&self) -> Result<Result<(), String>, Unavailable> {
+        let group = self.number_of(PartitionId::Control);
+        self.shared.backups.take_over_offsite().await.ok_or(Unavailable::NoLeader { group })
     }
 
     /// See [`OffsiteStatus::lag_ms_max`]. `None` without an off-site backup.
@@ -128,6 +145,19 @@ impl Handle {
         let status = self.shared.backups.offsite.status(self.shared.clock.monotonic())?;
         Some(status.lag_ms_max(self.wall()))
     }
+}
+
+fn take_over_for(reply: oneshot::Sender<Result<(), String>>, uploader: &mut Uploader, live: &mut Live) {
+    let mut takeover = Takeover::default();
+    let result = loop {
+        match takeover.step(uploader, live) {
+            Progress::Done => break Ok(()),
+            Progress::Failed(why) => break Err(why),
+            Progress::Deposed => return,
+            Progress::Pending => std::thread::sleep(TAKEOVER_PAUSE),
+        }
+    };
+    drop(reply.send(result));
 }
 
 fn waiting(requests: &Receiver<OffsiteRequest>) -> impl Iterator<Item = oneshot::Sender<bool>> {

@@ -59,7 +59,7 @@ pub struct Uploader {
     failing_since: Option<u64>,
     /// Whether a round has found the cluster to be a copy. Only a takeover changes that.
     is_copy: bool,
-    /// Set during [`Self::take_over`].
+    /// Set during [`Self::run_takeover_round`].
     takes_over: bool,
     status: OffsiteStatus,
 }
@@ -145,12 +145,28 @@ impl Uploader {
     /// # Errors
     /// That of the round, or `Deposed` if another node uploads.
     pub fn take_over(&mut self, source: &mut dyn Source) -> Result<(), Error> {
+        self.end_run(source)?;
+        self.run_takeover_round(source)
+    }
+
+    /// The first half of a takeover.
+    pub(super) fn end_run(&mut self, source: &mut dyn Source) -> Result<(), Error> {
         if let Some(session) = &mut self.session {
             // Only the run that ends here can prove that a clone began beside it.
             session.rounds.audit_points(source)?;
         }
         self.session = None;
         self.is_copy = false;
+        Ok(())
+    }
+
+    /// Whether a run has begun. After [`Self::run_takeover_round`], that means that the takeover is recorded.
+    pub(super) fn has_run(&self) -> bool {
+        self.session.is_some()
+    }
+
+    /// The second half. Repeating it continues the run that it began, so a partition that stays down is left out.
+    pub(super) fn run_takeover_round(&mut self, source: &mut dyn Source) -> Result<(), Error> {
         self.round_due = 0;
         self.takes_over = true;
         let result = self.upload_if_due(source);

@@ -38,7 +38,7 @@ pub(crate) struct Backups {
 pub(crate) enum OffsiteRequest {
     /// Run a round now, and reply whether it was complete. A node that does not upload sends no reply.
     Flush(oneshot::Sender<bool>),
-    /// Take the backup over, and reply with the result of the first round.
+    /// Take the backup over, and reply with the result. A node that does not upload sends no reply.
     TakeOver(oneshot::Sender<Result<(), String>>),
     Stop,
 }
@@ -52,11 +52,13 @@ impl Backups {
     }
 
     /// See [`OffsiteRequest::TakeOver`].
-    pub async fn take_over_offsite(&self) -> Result<(), String> {
-        let requests = self.offsite_requests.get().ok_or("there is no off-site backup; set `offsite` on every node")?;
+    pub async fn take_over_offsite(&self) -> Option<Result<(), String>> {
+        let Some(requests) = self.offsite_requests.get() else {
+            return Some(Err("there is no off-site backup; set `offsite` on every node".to_owned()));
+        };
         let (reply, result) = oneshot::channel();
-        drop(requests.send(OffsiteRequest::TakeOver(reply)));
-        result.await.unwrap_or_else(|_| Err("the node that uploads is stopping".to_owned()))
+        requests.send(OffsiteRequest::TakeOver(reply)).ok()?;
+        result.await.ok()
     }
 
     pub fn all(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Session>>> {

@@ -306,7 +306,7 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::Position(partition) => network.respond(call, &handle.position_here(partition).await),
         Request::Reserve(bytes) => handle.serve_reservation(&network, call, bytes).await,
         Request::OffsiteFlush => network.respond(call, &Ok(handle.shared.backups.flush_offsite().await)),
-        Request::OffsiteTakeOver => network.respond(call, &Ok(handle.shared.backups.take_over_offsite().await)),
+        Request::OffsiteTakeOver => network.respond(call, &handle.take_over_offsite_here().await),
         Request::OffsiteStatus => {
             network.respond(call, &Ok(handle.shared.backups.offsite.status(handle.shared.clock.monotonic())));
         }

@@ -4,7 +4,8 @@ use super::{
     assert_restores_beside, deploy, restore, staging_for, wait_until_shared, with_complete_copy, with_older_copy,
 };
 use crate::fixture::{folder, highwater, text};
-use crate::offsite::{Bucket, append_and_wait};
+use crate::lab::Lab;
+use crate::offsite::{Bucket, append_and_wait, status};
 use crate::pds::base;
 use std::fs;
 use std::time::SystemTime;
@@ -176,4 +177,27 @@ fn restarted_complete_copy_is_reported_by_both_until_a_takeover() {
     staging.restart();
     append_and_wait(&base(&staging), "!");
     assert_restores_beside(&bucket, "old real", "old test again!");
+}
+
+/// Regression: the command failed, although the next uploader might complete the takeover.
+#[test]
+fn takeover_waits_for_an_election_and_goes_on_without_a_lost_spool() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let lab = Lab::with(folder.path(), &[], &[&bucket.flags("200ms")[..], &["--pds-enabled", "false"]].concat());
+    // Each node has the only replica of one.
+    for spool in ["a", "b", "c"] {
+        lab.run(1, &["spool", "create", spool, "--replicas", "1", "--sync", "0"]).ok();
+        lab.run(1, &["queue", "create", spool, "--spool", spool]).ok();
+    }
+    append_and_wait(lab.url(1), "real");
+    let uploader = status(lab.url(1))["offsite"]["node"].as_u64().expect("a node");
+    lab.act("kill", uploader);
+    lab.run(uploader % 3 + 1, &["backup", "take-over"]).ok();
+    let names = fs::read_dir(bucket.folder.join("points")).unwrap().map(|entry| entry.unwrap().file_name());
+    assert_eq!(names.filter(|name| name.to_string_lossy().contains("-takeover-")).count(), 1);
+    assert_eq!(
+        bucket.run(&["backup", "list"], &[]).json()["points"].as_array().unwrap().last().unwrap()["kind"],
+        "partial"
+    );
 }

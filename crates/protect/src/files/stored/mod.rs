@@ -165,6 +165,10 @@ impl Stored {
             Err(error) if is_damage(&error) && self.store.skips_damage => {
                 Some(store.skipping_damage().load_at(time_ms)?.ok_or(error)?)
             }
+            // A rollback has two cuts, and the state before it precedes both.
+            Ok(Some(past)) if past.time_ms < past.catalog.time_ms => {
+                store.load_at(past.time_ms).ok().flatten().or(Some(past))
+            }
             past => past?,
         };
         Ok(past.map(|past| (Self { store, ..self.with_catalog(past.catalog) }, past.time_ms)))

@@ -68,6 +68,12 @@ pub(crate) fn announce_capture(
     subjects.extend(named.map(|database| database.name.file.display().to_string()));
     let listeners = String::from_iter(listeners.iter().map(|text| format!("; {text}")));
     note!("capturing {}, with {}{listeners}", subjects.join(" and "), describe_history(config, captures));
+    if captures.files.is_some() && config.command.is_empty() && crate::files::is_alone() {
+        log!(
+            "warning: no other process is visible, so a file that the program writes through a memory mapping can lose \
+             writes unnoticed. Run this sidecar in the program's process namespace"
+        );
+    }
 }
 
 /// Shows the progress of the first upload, and its end.

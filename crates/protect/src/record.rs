@@ -136,6 +136,11 @@ pub fn shows_directory(url: &str, options: &Options) -> bool {
     read(url, options).is_ok_and(|record| record.directory.is_some() || record.members.contains(FILES)) || has_starts()
 }
 
+/// Whether the stream at `url` rejects every request, as it does without its root.
+pub(crate) fn is_without_root(url: &str, options: &Options) -> bool {
+    CatalogStream::new(url, options).and_then(|it| it.head()).is_err_and(|error| error.kind() == Code::Rejected)
+}
+
 /// Records that the database at `url` is uploaded again, if a directory has had it as a member.
 pub(crate) fn note_lost_history(url: &str, options: &Options) -> Result<()> {
     let Some((directory, member)) = directory_of(url, options) else { return Ok(()) };

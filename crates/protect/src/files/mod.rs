@@ -41,6 +41,7 @@ pub use stored::{
 };
 
 pub(crate) use handover::{Handover, SILENCE as HANDOVER_SILENCE};
+pub(crate) use local::descriptors::is_alone;
 pub(crate) use local::disk::Disk;
 pub(crate) use local::folder::request_repair;
 pub(crate) use opening::{Opening, Remembered};

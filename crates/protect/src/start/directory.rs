@@ -12,7 +12,7 @@ use crate::member::{Database, Directory, Named};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
-use crate::record::{FILES, describe_loss, warn_if_damaged};
+use crate::record::{FILES, describe_loss, is_without_root, warn_if_damaged};
 use crate::roster::Roster;
 use crate::tree::classify::{CAPTURE_SUFFIX, has_stream};
 use crate::tree::exclude::Exclusions;
@@ -194,6 +194,7 @@ impl DirectoryStart<'_> {
         vacated::warn_of_deleted(&files, &record.deleted, directory, &start.config.options);
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {
+            it.wrote_last = it.name.is_in_directory() && self.files.as_ref().is_some_and(Opening::wrote_last);
             it.is_successor = successors.contains(&it.name.file);
             let is_outdated = |opening: &Opening| opening.has_outdated(&it.name.file);
             it.is_outdated = it.name.is_in_directory() && self.files.as_ref().is_some_and(is_outdated);
@@ -498,8 +499,11 @@ impl DirectoryStart<'_> {
     ) -> Result<BTreeSet<PathBuf>> {
         let Directory { root, ownership, .. } = self.directory;
         let (url, config) = (&ownership.url, self.start.config);
-        let listing = outlast(url, timeout, || self.start.catalog.list(url))?;
-        if listing.is_database {
+        let mut listing = outlast(url, timeout, || self.start.catalog.list(url))?;
+        // A bucket that was emptied under its writer has only the last upload, which shows no type.
+        if listing.is_database && is_without_root(url, &config.options) {
+            listing.catalogs.insert(FILES.to_owned());
+        } else if listing.is_database {
             let text = format!("{url} is one database, so PATH must be its file. A directory needs another URL");
             return Err(Error::Usage(text));
         }
@@ -537,7 +541,14 @@ impl DirectoryStart<'_> {
             if transfers.contains(file) {
                 objection = empty::objection(self.start.catalog, self.start.config, (&name.url, file), true)?;
             }
-            planned.push(Planned { name, objection, is_listed, is_successor: false, is_outdated: false });
+            planned.push(Planned {
+                name,
+                objection,
+                is_listed,
+                is_successor: false,
+                is_outdated: false,
+                wrote_last: false,
+            });
         }
         Ok(planned)
     }

@@ -66,6 +66,8 @@ struct Planned {
     is_successor: bool,
     /// Its directory is an older copy of the stored one.
     is_outdated: bool,
+    /// No other disk has run since its directory has.
+    wrote_last: bool,
 }
 
 struct Start<'a> {
@@ -146,7 +148,7 @@ impl Start<'_> {
         if checks::is_absent(&name.file) && !is_cleared {
             objection = empty::objection(self.catalog, self.config, (&name.url, &name.file), is_transfer)?;
         }
-        Ok(Planned { name, objection, is_listed: true, is_successor: false, is_outdated: false })
+        Ok(Planned { name, objection, is_listed: true, is_successor: false, is_outdated: false, wrote_last: false })
     }
 
     /// Records this start at its URLs, once. A start that is refused must not mark them.
@@ -207,11 +209,12 @@ impl Start<'_> {
     }
 
     fn decide(&self, planned: Planned, starts_asleep: bool) -> Result<(Launch, PendingStart)> {
-        let Planned { name, objection, is_listed, is_successor, is_outdated } = planned;
+        let Planned { name, objection, is_listed, is_successor, is_outdated, wrote_last } = planned;
         self.make_room_for_adoption(&name);
         let (launch, mut options, mut setup) = self.launcher.prepare(name, is_listed);
         options.adopt |= is_successor;
         setup.is_outdated = is_outdated;
+        setup.wrote_last = wrote_last;
         let name = &launch.name;
         setup.skips_missing = name.is_in_directory() || objection.is_some();
         setup.starts_asleep = name.is_in_directory() && starts_asleep;

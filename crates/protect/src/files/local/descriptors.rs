@@ -22,6 +22,18 @@ pub(crate) fn processes() -> impl Iterator<Item = PathBuf> {
     numbered.map(|entry| entry.path()).filter(move |path| Some(path) != own.as_ref())
 }
 
+/// Whether `/proc` shows no process but this one and its ancestors, as in a container of its own.
+pub(crate) fn is_alone() -> bool {
+    let parent_of = |process: &PathBuf| {
+        let status = fs::read(process.join("status")).ok()?;
+        let parent =
+            String::from_utf8_lossy(&status).lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().to_owned();
+        Some(Path::new("/proc").join(parent))
+    };
+    let ancestors = Vec::from_iter(std::iter::successors(Some(PathBuf::from("/proc/self")), parent_of));
+    processes().all(|process| ancestors.contains(&process))
+}
+
 pub(crate) fn writable(process: &Path) -> Vec<Descriptor> {
     let describe = |link: fs::DirEntry| {
         let number: u32 = link.file_name().to_str()?.parse().ok()?;

@@ -119,6 +119,13 @@ pub(super) fn after_stop(context: &Context, url: &str, code: StopCode) -> String
              capture's copy aside. Otherwise it uses that copy"
         );
     }
+    // The stored files may belong to commits that the stream has lost.
+    if context.setup.as_ref().is_some_and(|setup| setup.wrote_last) && code == StopCode::Recreated {
+        return "This directory wrote last, so it may have rows that the stored one has lost. To keep them, start \
+                `protect` once with --adopt, which also deletes there whatever is missing here. To use the stored \
+                directory without them, move this one away and start again"
+            .to_owned();
+    }
     // A command on this database alone would keep its rows, and the next start would set their files aside.
     if context.setup.as_ref().is_some_and(|setup| setup.file_guard.is_some()) {
         return "To use the stored directory, move this one away and start again. Keep it, because it may have later rows \

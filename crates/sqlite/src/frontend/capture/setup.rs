@@ -48,6 +48,8 @@ pub struct Setup {
     pub root: Option<PathBuf>,
     /// The whole directory is an older copy of the stored one, so changes that the stream lacks are set aside.
     pub is_outdated: bool,
+    /// The directory's catalog shows that no other disk has run since this one.
+    pub wrote_last: bool,
     /// The program may overwrite the file at any time, and capture does not checkpoint it at the end.
     pub leaves_alone: bool,
     /// The capture starts without threads, and counts as idle. The caller must wake it, or try to put it to sleep.

@@ -275,7 +275,7 @@ fn a_crash_keeps_a_compacted_store_whose_upload_was_under_way() {
     let place = Place::new(Kind::S3);
     write(&place, "data/store", noise(1, 1 << 20));
     place.run("protect URL data/ --files -- true").ok();
-    let gated = place.gated("URL data/ --files-wait 100KiB");
+    let gated = place.gated("URL data/ --files --files-wait 100KiB");
     confirm(&gated);
     place.link.stalls_uploads.store(true, std::sync::atomic::Ordering::SeqCst);
     write(&place, "compacted", noise(2, 1 << 19));

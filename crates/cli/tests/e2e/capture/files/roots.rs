@@ -194,3 +194,34 @@ fn a_disk_is_not_older_than_a_catalog_that_has_lost_its_whole_run() {
         assert_eq!((&*super::read(&place, "data/page").unwrap(), &*super::listed(&place, "URL")), expected);
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn advice_refills_a_bucket_that_was_emptied_before_the_last_upload_of_a_file() {
+    let (place, gated) = running(Kind::Folder);
+    gated.capture.stop();
+    let last = slots(&place, "").pop().unwrap();
+    let bytes = std::fs::read(&last).unwrap();
+    std::fs::remove_dir_all(place.path("replica/app")).unwrap();
+    write(&place, last.to_str().unwrap(), bytes);
+    place.run("protect URL data/ -- true").fails(1, &["db dismiss"]);
+    place.run("db dismiss URL").fails(1, &["cannot be rebuilt", "--adopt"]);
+    place.run("protect URL new/ --adopt -- true").fails(1, &["root is missing"]);
+    place.run("protect URL data/ --adopt -- true").ok();
+    assert_eq!(lacking(&place, "URL"), [""; 0]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn first_advice_for_commits_that_were_lost_with_a_root_keeps_them() {
+    let (place, gated) = running(Kind::Folder);
+    stock_write(&place.path("data/a.db"), "CREATE TABLE last (x)");
+    gated.capture.stop();
+    Harm::Lose.apply(&place.path("replica/app/a.db/root"));
+    Harm::Lose.apply(slots(&place, "a.db").last().unwrap());
+    place.run("db dismiss URL").ok();
+    place.run("protect URL data/ -- true").fails(1, &["To keep them, start `protect` once with --adopt"]);
+    place.run("protect URL data/ --adopt -- true").ok();
+    assert_eq!(lacking(&place, "URL"), [""; 0]);
+    assert_eq!(stock(&place.path("copy/a.db"), "SELECT count(*) FROM last"), "0\n");
+}

@@ -170,3 +170,16 @@ while os.getppid() == parent:
     let own_file = format!("/proc/{}/fd/2", running.process.id());
     ProcessOutput::of(program("setpriv").args([restriction, "readlink", &own_file]), b"").ok();
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_sidecar_warns_if_it_cannot_see_the_processes_of_its_program() {
+    const WARNING: &str = "no other process is visible";
+    let place = Place::new(Kind::Folder);
+    write(&place, "data/store", "old");
+    assert!(!place.sidecar("URL data/ --files").stop().contains(WARNING));
+    let mut command = program("unshare");
+    command.args(["--map-root-user", "--pid", "--mount-proc", "--kill-child", env!("CARGO_BIN_EXE_highwater")]);
+    command.args(["protect", &place.url, "data/"]).current_dir(place.path(""));
+    Running::ready(&mut command).wait_for(WARNING);
+}

@@ -48,10 +48,18 @@ impl Reason {
 }
 
 pub(super) fn in_use(context: &Context, meta: &Meta) -> CaptureError {
+    // A command on this database alone would keep its rows, and the next start would set their files aside.
+    let alternative = if context.file_guard().is_some() {
+        "To replace the whole stored directory with this one instead, stop the program and start `protect` once with \
+         --adopt, which DELETES there whatever is missing here"
+            .to_owned()
+    } else {
+        let adopt = advice::adopt(context, &meta.binding.url);
+        format!("To replace the stream's database with the file instead, stop the program and run {adopt}")
+    };
     let text = format!(
         "must be restored from its stream, but another program has it open. Stop that program, and start it after \
-         capture. To replace the stream's database with the file instead, stop the program and run {}",
-        advice::adopt(context, &meta.binding.url)
+         capture. {alternative}"
     );
     context.error(Code::InUse, text)
 }

@@ -48,11 +48,17 @@ pub fn describe_loss(url: &str, member: &str) -> String {
 /// The same for a loss that the URL's record does not have, and that therefore cannot be dismissed.
 pub(crate) fn describe_unrecorded_loss(url: &str, member: &str) -> String {
     let what = if member == FILES { "its other files" } else { member };
-    let alone = if member == FILES { "only those files" } else { "only that database" };
+    // The program there may have created the database again, and a copy over an open database corrupts both.
+    let merge = if member == FILES {
+        "copy only the missing files into its directory"
+    } else {
+        "copy that database into its directory if the path is free, and otherwise insert its rows with SQL. Never copy \
+         over a database that a program has open"
+    };
     format!(
-        "{url} has lost all of {what}, as after an expiry rule or a deletion. Restore that at the provider, or start once \
-         with --adopt on the machine that wrote last. If another machine has written since, that would undo its writes, so \
-         copy {alone} into its running directory instead"
+        "{url} has lost all of {what}, as after an expiry rule or a deletion. Undo that deletion at the provider (an older \
+         copy would not match the rest), or start once with --adopt on the machine that wrote last. If another machine \
+         has written since, that would undo its writes, so instead {merge}"
     )
 }
 

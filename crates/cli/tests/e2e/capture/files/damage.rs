@@ -188,7 +188,7 @@ fn member_of_which_nothing_is_left_is_named_unless_it_was_deleted() {
         assert_eq!(lacking(&place, "URL"), ["b.db"]);
         place.sql("URL new/", "new/b.db", CREATE).fails(0, &["lost all of b.db"]);
         let running = place.sidecar("URL new/");
-        place.run("db status --check new").fails(5, &["lost all of b.db"]);
+        place.run("db status --check new").fails(5, &["lost all of b.db", "insert its rows with SQL"]);
         running.stop();
         place.follow(place.run("db verify URL").fails(4, &["lost all of b.db"]), "dismiss").ok();
         place.run("db delete URL/a.db --yes").ok();

@@ -134,7 +134,7 @@ impl Selection {
             selection.doubt = Some("the directory is in the middle of a rollback or an adoption");
         }
         if below.has_files() {
-            selection.read_files(url, nodes)?;
+            selection.read_files(url, only, nodes)?;
         }
         // The files may have chosen an earlier time for the databases.
         if selection.at.is_some_and(|at| whole::warn_if_mixed(&record, at)) {
@@ -208,7 +208,7 @@ impl Selection {
         }
     }
 
-    fn read_files(&mut self, url: &str, nodes: Option<&Nodes>) -> Result<()> {
+    fn read_files(&mut self, url: &str, only: &Only, nodes: Option<&Nodes>) -> Result<()> {
         let mut latest = Stored::salvage(url, &files::options(nodes));
         if latest.as_ref().is_err_and(|error| error.kind() == Code::Rejected) && whole::read_without_root(url, nodes) {
             self.doubt = Some(WITHOUT_ROOT);
@@ -222,7 +222,9 @@ impl Selection {
             (Err(error), _) if error.kind() == Code::Rejected => error,
             (Ok(Some(latest)), Some(time)) => {
                 self.is_last_whole = latest.contents().whole_time_ms == Some(time.0);
-                match latest.at(time.0) {
+                // A path that is asked for is given whenever it was stored at that time.
+                let past = if only.is_everything() { latest.at(time.0) } else { latest.with_returned_at(time.0) };
+                match past {
                     Err(error) if error.kind() == Code::Damaged => error,
                     past => {
                         if let Some((past, time_ms)) = past.map_err(failure)? {
@@ -288,7 +290,7 @@ pub(super) fn stored_as_file<'a>(
     }
     let mut stored = Stored::open(directory, &options).ok()??;
     if let Some(time) = at {
-        stored = stored.at(time.0).ok()??.0;
+        stored = stored.with_returned_at(time.0).ok()??.0;
     }
     let is_deleted = stored.is_deleted(&path.to_string_lossy());
     let Some(first) = stored.list(&Selector::Path(path.clone())).next() else {

@@ -155,6 +155,14 @@ impl Stored {
 
     /// An earlier state, and the time to which its databases must be restored. `None` if no files were protected then.
     pub fn at(&self, time_ms: u64) -> Result<Option<(Self, u64)>, Error> {
+        let Some((past, used_ms)) = self.with_returned_at(time_ms)? else { return Ok(None) };
+        // A rollback has two cuts, and the state before it precedes both.
+        let before = (used_ms < past.catalog.time_ms).then(|| self.with_returned_at(used_ms).ok().flatten());
+        Ok(before.flatten().or(Some((past, used_ms))))
+    }
+
+    /// Like [`Self::at`], but inside a rollback it also has the paths that this had brought back by then.
+    pub fn with_returned_at(&self, time_ms: u64) -> Result<Option<(Self, u64)>, Error> {
         let whole = Past::whole_state_of(&self.catalog, time_ms);
         if let Some(Past { catalog, time_ms }) = whole {
             return Ok(Some((self.with_catalog(catalog), time_ms)));
@@ -164,10 +172,6 @@ impl Stored {
         let past = match store.load_at(time_ms) {
             Err(error) if is_damage(&error) && self.store.skips_damage => {
                 Some(store.skipping_damage().load_at(time_ms)?.ok_or(error)?)
-            }
-            // A rollback has two cuts, and the state before it precedes both.
-            Ok(Some(past)) if past.time_ms < past.catalog.time_ms => {
-                store.load_at(past.time_ms).ok().flatten().or(Some(past))
             }
             past => past?,
         };

@@ -14,10 +14,10 @@ use super::silent_writes::SilentWrites;
 use super::store::writer::{Activity, Writer};
 use super::system::now_ms;
 use crate::error::{Error, Result};
-use crate::platform::{Watch, Watcher};
+use crate::platform::{Watch, Watcher, Writing};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{FileGuard, Retention};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -112,9 +112,16 @@ impl Barrier {
 
     fn add_events(&self, watcher: &mut Watcher, inbox: &mut Inbox) {
         let mut closed = BTreeSet::new();
+        let mut last_writes = BTreeMap::new();
         let mut touched = Vec::new();
         let on_move = |old: &Path, new: &Path| self.move_warnings.check(&self.disk, old, new);
-        match watcher.read_events(|path| _ = closed.insert(path.to_owned()), on_move) {
+        let on_write = |path: &Path, writing| {
+            if writing == Writing::Ended {
+                closed.insert(path.to_owned());
+            }
+            last_writes.insert(path.to_owned(), writing);
+        };
+        match watcher.read_events(on_write, on_move) {
             Ok(Some(paths)) => {
                 for path in paths {
                     let Some(name) = Name::within(&self.disk.root, &path) else { continue };
@@ -123,6 +130,9 @@ impl Barrier {
                         self.journal.locked().note_event(name.clone(), inbox.next_pass());
                     }
                     if is_file {
+                        if let Some(writing) = last_writes.get(&path) {
+                            self.silent_writes.locked().new_opens.note_writing(&name, *writing);
+                        }
                         let touch = if closed.contains(&path) { Touch::Closed } else { Touch::Changed };
                         touched.push((name, touch));
                     }

@@ -4,7 +4,7 @@
 
 use super::name::Name;
 use super::system::CLOCK_TICK_MS;
-use crate::platform::Use;
+use crate::platform::{Use, Writing};
 use std::collections::BTreeMap;
 
 /// A scan has found any open file that is older.
@@ -12,6 +12,8 @@ pub(super) const SCANNED_AFTER_MS: u64 = 15_000;
 
 struct Open {
     descriptors: u32,
+    /// The kernel reports two opens in a row as one, as when a cut reads a new file. So `descriptors` can be too low.
+    has_writer: bool,
     /// A change from this time on has had no event.
     silent_from_ms: u64,
 }
@@ -27,14 +29,22 @@ pub(super) struct NewOpens {
 
 impl NewOpens {
     pub fn note_use(&mut self, name: Name, kind: Use) {
-        let new = Open { descriptors: 0, silent_from_ms: self.read_ms.saturating_sub(CLOCK_TICK_MS) };
-        let file = self.files.entry(name.clone()).or_insert(new);
-        file.descriptors = match kind {
-            Use::Opened => file.descriptors + 1,
-            Use::Closed => file.descriptors.saturating_sub(1),
-        };
-        if file.descriptors == 0 {
-            self.files.remove(&name);
+        self.change(&name, |file| match kind {
+            Use::Opened => file.descriptors += 1,
+            Use::Closed => file.descriptors = file.descriptors.saturating_sub(1),
+        });
+    }
+
+    pub fn note_writing(&mut self, name: &Name, writing: Writing) {
+        self.change(name, |file| file.has_writer = writing == Writing::GoesOn);
+    }
+
+    fn change(&mut self, name: &Name, edit: impl FnOnce(&mut Open)) {
+        let silent_from_ms = self.read_ms.saturating_sub(CLOCK_TICK_MS);
+        let file = self.files.entry(name.clone()).or_insert(Open { descriptors: 0, has_writer: false, silent_from_ms });
+        edit(file);
+        if file.descriptors == 0 && !file.has_writer {
+            self.files.remove(name);
         }
     }
 
@@ -85,6 +95,17 @@ mod tests {
         assert_eq!(opens.find_written(1_010, |it| Some(if *it == name(0) { 5 } else { 998 })), [name(1)]);
         assert_eq!(opens.find_written(1_500, |_| Some(1_400)), [name(0), name(1)]);
         assert_eq!(opens.find_written(1_600, |_| Some(1_400)), []);
+    }
+
+    #[test]
+    fn a_written_file_is_followed_until_its_writer_closes_it_even_if_two_opens_count_as_one() {
+        let mut opens = read_at(1_000);
+        opens.note_use(name(0), Use::Opened);
+        opens.note_writing(&name(0), Writing::GoesOn);
+        opens.note_use(name(0), Use::Closed);
+        assert_eq!(opens.find_written(1_100, |_| Some(1_050)), [name(0)]);
+        opens.note_writing(&name(0), Writing::Ended);
+        assert!(opens.files.is_empty());
     }
 
     #[test]

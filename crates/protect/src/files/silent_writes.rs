@@ -18,7 +18,7 @@ const WATCHES_MAX: usize = 2_048;
 
 pub(super) struct SilentWrites {
     pub open_files: OpenFiles,
-    new_opens: NewOpens,
+    pub new_opens: NewOpens,
     /// It has a queue of its own, because a program that reads many files must not overflow that of writes.
     uses: Option<Watcher>,
 }

@@ -1,7 +1,7 @@
 //! The calls for Linux.
 
 use super::mount_table::MountTable;
-use super::{Use, Watch};
+use super::{Use, Watch, Writing};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
@@ -198,7 +198,7 @@ impl Watcher {
         // A watch stays on the folder that a mount has covered, so writes to the new one would pass unseen.
         let mut mounted = self.mounts.changes();
         mounted.retain(|point| self.directories.values().any(|folder| point.parent() == Some(folder)));
-        let mut changed = self.read_events(|_| {}, |_, _| {})?;
+        let mut changed = self.read_events(|_, _| {}, |_, _| {})?;
         if let Some(changed) = &mut changed {
             changed.append(&mut mounted);
         }
@@ -231,11 +231,11 @@ impl Watcher {
         self.directories.len()
     }
 
-    /// Like [`Self::changed`] without the mounts, and calls `on_close` for each file that a writer has closed, and
+    /// Like [`Self::changed`] without the mounts, and calls `on_write` for each write and each close by a writer, and
     /// `on_move` with the old and the new path of a rename.
     pub(crate) fn read_events(
         &mut self,
-        mut on_close: impl FnMut(&Path),
+        mut on_write: impl FnMut(&Path, Writing),
         mut on_move: impl FnMut(&Path, &Path),
     ) -> io::Result<Option<BTreeSet<PathBuf>>> {
         let mut buffer = [MaybeUninit::uninit(); 8 << 10];
@@ -257,7 +257,9 @@ impl Watcher {
                 let name = event.file_name().map(|name| OsStr::from_bytes(name.to_bytes()));
                 let path = name.map_or_else(|| path.clone(), |name| path.join(name));
                 if event.events().contains(ReadFlags::CLOSE_WRITE) {
-                    on_close(&path);
+                    on_write(&path, Writing::Ended);
+                } else if event.events().contains(ReadFlags::MODIFY) {
+                    on_write(&path, Writing::GoesOn);
                 }
                 if event.events().contains(ReadFlags::MOVED_FROM) {
                     last_move = Some((event.cookie(), path.clone()));

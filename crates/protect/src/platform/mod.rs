@@ -36,3 +36,13 @@ pub(crate) enum Use {
     /// Its last descriptor and its last mapping are gone.
     Closed,
 }
+
+/// What an event shows of a file's writer.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(any(not(target_os = "linux"), feature = "portable"), expect(dead_code))]
+pub(crate) enum Writing {
+    /// It has written, and still has the file open.
+    GoesOn,
+    /// It has closed the file.
+    Ended,
+}

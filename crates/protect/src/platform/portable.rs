@@ -1,6 +1,6 @@
 //! The calls for macOS. They use only POSIX, so the feature `portable` can run them on Linux.
 
-use super::{Use, Watch};
+use super::{Use, Watch, Writing};
 use rustix::process::{self, Pid, Signal};
 use std::collections::BTreeSet;
 use std::ffi::c_int;
@@ -116,7 +116,7 @@ impl Watcher {
 
     pub(crate) fn read_events(
         &mut self,
-        _on_close: impl FnMut(&Path),
+        _on_write: impl FnMut(&Path, Writing),
         _on_move: impl FnMut(&Path, &Path),
     ) -> io::Result<Option<BTreeSet<PathBuf>>> {
         Ok(None)

@@ -118,8 +118,16 @@ time.sleep(1000)
         write(&place, step, "");
         wait_for(step, || read(&place, &format!("{step}.done")));
         confirm(&gated);
-        assert!(matches!(place.run(&format!("db restore URL copy-{step}/")).status, 0 | 6));
-        assert!((0..100).all(|number| read(&place, &format!("copy-{step}/store{number}")).unwrap() == step), "{step}");
+        let restore = place.run(&format!("db restore URL copy-{step}/"));
+        assert!(matches!(restore.status, 0 | 6));
+        let is_outdated = |number: &usize| read(&place, &format!("copy-{step}/store{number}")).unwrap() != step;
+        assert_eq!(
+            Vec::from_iter((0..100).filter(is_outdated)),
+            [0; 0],
+            "{step}: {} {}",
+            restore.status,
+            restore.stderr
+        );
     }
 }
 

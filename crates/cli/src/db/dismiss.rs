@@ -29,27 +29,37 @@ pub fn run(operand: &Operand, nodes: Option<Nodes>) -> Result<()> {
         _ => {
             let url = operand.url.trim_end_matches('/');
             holder::of(url, nodes.as_ref()).contact()?;
-            let has_rebuilt = rebuild_roots(url)?;
-            let has_dismissed = dismiss_in_record(url, nodes.as_ref())?;
-            if has_rebuilt || has_dismissed { Ok(()) } else { dismiss_captures(&operand.url, nodes) }
+            let rebuilt = rebuild_roots(url);
+            if dismiss_in_record(url, nodes.as_ref())? {
+                // A root that stays lost must not keep another report from ending.
+                if let Err(error) = rebuilt {
+                    eprintln!("highwater: warning: {error:#}");
+                }
+                return Ok(());
+            }
+            if rebuilt? { Ok(()) } else { dismiss_captures(&operand.url, nodes) }
         }
     }
 }
 
 /// Accepts that nothing shows whether the last objects of a stream were lost with its root. Returns whether any was.
 fn rebuild_roots(url: &str) -> Result<bool> {
-    let mut rootless = holder::of(url, None).without_roots()?;
-    let has_any = !rootless.is_empty();
-    for url in rootless.extract_if(.., |url| holder::of(url, None).rebuild_root()) {
-        println!("the root of {url} is rebuilt from its other objects");
+    let rootless = holder::of(url, None).without_roots()?;
+    let mut failed = Vec::new();
+    for url in &rootless {
+        if holder::of(url, None).rebuild_root() {
+            println!("the root of {url} is rebuilt from its other objects");
+        } else {
+            failed.push(url.as_str());
+        }
     }
     ensure!(
-        rootless.is_empty(),
+        failed.is_empty(),
         "the root of {} cannot be rebuilt. Check the encryption key. If that is right, too little is left, and only a \
          start with --adopt on the machine that wrote last can begin a new history, with what that machine has",
-        rootless.join(", ")
+        failed.join(", ")
     );
-    Ok(has_any)
+    Ok(!rootless.is_empty())
 }
 
 /// Accepts a directory's lost members and its unfinished rollback. Returns whether it had any.

@@ -59,22 +59,17 @@ pub(super) fn warn_if_earlier(used: Millis, wanted: Millis) {
     }
 }
 
-/// Warns if the directory's last rollback was under way at this time. Returns whether it was. Earlier ones are not
-/// recorded.
-pub(super) fn warn_if_mixed(record: &WriterRecord, at: Millis) -> bool {
-    let Some((rollback, undo_ms)) = record.rollback.as_ref().and_then(|it| Some((it, it.undo_ms?))) else {
-        return false;
-    };
+/// Warns if the directory's last rollback was under way at this time. Earlier ones are not recorded.
+pub(super) fn warn_if_mixed(record: &WriterRecord, at: Millis) {
+    let Some((rollback, undo_ms)) = record.rollback.as_ref().and_then(|it| Some((it, it.undo_ms?))) else { return };
     let is_before_end = !rollback.finished || rollback.finished_ms.is_some_and(|end_ms| at.0 < end_ms);
-    let is_mixed = undo_ms < at.0 && is_before_end;
-    if is_mixed {
+    if undo_ms < at.0 && is_before_end {
         eprintln!(
             "highwater: warning: a rollback was under way at that time, so only a part of the directory may have gone \
              back. The last state before it is at {}",
             times::show(Some(Millis(undo_ms))).unwrap_or_default()
         );
     }
-    is_mixed
 }
 
 /// `member` is a database that existed before its upload began, or [`FILES`].

@@ -225,3 +225,14 @@ fn first_advice_for_commits_that_were_lost_with_a_root_keeps_them() {
     assert_eq!(lacking(&place, "URL"), [""; 0]);
     assert_eq!(stock(&place.path("copy/a.db"), "SELECT count(*) FROM last"), "0\n");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_lost_member_is_dismissed_although_another_root_cannot_be_rebuilt() {
+    let (place, gated) = running(Kind::Folder);
+    gated.capture.stop();
+    lose_all_but_the_last_slots(&place, "a.db");
+    std::fs::remove_dir_all(place.path("replica/app/b.db")).unwrap();
+    place.run("db dismiss URL").fails(0, &["a.db cannot be rebuilt"]);
+    assert!(!place.run("db restore URL copy/").stderr.contains("lost all of b.db"));
+}

@@ -137,8 +137,8 @@ impl Selection {
             selection.read_files(url, only, nodes)?;
         }
         // The files may have chosen an earlier time for the databases.
-        if selection.at.is_some_and(|at| whole::warn_if_mixed(&record, at)) {
-            selection.doubt = Some("the directory was in the middle of a rollback at that time");
+        if let Some(at) = selection.at {
+            whole::warn_if_mixed(&record, at);
         }
         let databases = below.databases.iter().map(|(name, _)| name).chain(&selection.lost).map(Path::new);
         let paths = Vec::from_iter(databases.chain(selection.files.iter().flat_map(Stored::paths)));

@@ -110,7 +110,7 @@ fn no_command_goes_back_into_an_interrupted_rollback_silently() {
     let other_time = now();
     kill_at_each_write(&place, &format!("db rollback URL --at {time} --yes"), |_| place.restored("URL/a.db") != "1");
     let during = now();
-    place.run(&format!("db restore URL mixed/ --at {during}")).fails(6, &["a rollback was under way"]);
+    place.run(&format!("db restore URL mixed/ --at {during}")).fails(0, &["a rollback was under way"]);
     let second = place.run(&format!("db rollback URL --at {other_time} --yes")).ok();
     let undo = second.rsplit_once("--at ").unwrap().1.split('`').next().unwrap();
     assert!(!place.run(&format!("db restore URL undone/ --at {undo}")).fails(0, &[]).contains("under way"));

@@ -39,6 +39,8 @@ pub(crate) struct View {
     pub gap: Option<Condition>,
     /// Why a new database has no capture yet.
     pub postponed: Option<Error>,
+    /// Names a database that was deleted while it was open, and is not closed yet.
+    pub lingering: Option<Condition>,
     pub has_ended: bool,
 }
 
@@ -152,8 +154,12 @@ impl Captures {
             files.barrier().note_new_members();
         }
         let postponed = driver.machine.postponed().values().next().cloned();
+        let lingering = driver.machine.lingering().first().map(|file| verdict::of_lingering(file));
+        if let Some(condition) = lingering.as_ref().filter(|_| self.view.locked().lingering != lingering) {
+            log!("warning: {}", condition.message);
+        }
         if let Some(files) = &self.files {
-            files.show_postponed(postponed.as_ref().map(Condition::of));
+            files.show_postponed(postponed.as_ref().map(Condition::of).or_else(|| lingering.clone()));
         }
         match &postponed {
             Some(error) if self.view.locked().postponed.is_none() => log!("{error}"),
@@ -171,6 +177,7 @@ impl Captures {
                 .locked()
                 .clone()),
             postponed,
+            lingering,
             has_ended: driver.machine.has_ended(),
         };
         decision

@@ -28,6 +28,8 @@ pub(crate) trait Host {
     /// Begins the end of its capture if its file has left its name, and is closed. Returns whether it did. It waits for
     /// no request.
     fn remove_if_deleted(&mut self, member: &Self::Handle) -> bool;
+    /// Whether its file was deleted while it was open, and has had no commit that its capture lacks.
+    fn lingers(&self, member: &Self::Handle) -> bool;
     /// Completes that end, unless it is still sending. Returns whether it is complete.
     fn conclude(&mut self, member: &Self::Handle) -> bool;
     /// Whether even an empty file under the name of this removed member continues its stream.
@@ -103,6 +105,9 @@ impl<F: Files, H: Host> Driver<F, H> {
             }
             (Output::RemoveIfDeleted(member), Some(tree)) => {
                 let is_removed = host.remove_if_deleted(&member.handle);
+                if !is_removed && host.lingers(&member.handle) {
+                    return Ok(Some(Input::Lingers(member.file)));
+                }
                 // Another file may have its name, and no further event would show that.
                 if is_removed {
                     tree.revisited.insert(member.file.clone());

@@ -49,6 +49,8 @@ pub(crate) struct Member<H> {
 pub(crate) struct Changes {
     /// The members whose files may have changed.
     pub touched: BTreeSet<PathBuf>,
+    /// The members whose databases have only been opened.
+    pub opened: BTreeSet<PathBuf>,
     /// The databases that are not members.
     pub created: BTreeSet<PathBuf>,
     /// A member may be gone.
@@ -87,6 +89,8 @@ pub(crate) enum Input<H> {
     Examined(Purpose, Changes),
     Settled(Purpose),
     Removed(PathBuf),
+    /// Its database was deleted while it was open, and has had no commit since. It is removed once it is closed.
+    Lingers(PathBuf),
     /// The end of the member with this ID is complete.
     Concluded(u64),
     /// A new database cannot join before the directory is examined again.
@@ -114,7 +118,7 @@ pub(crate) enum Output<H> {
         rechecks: bool,
     },
     Wake(Member<H>),
-    /// Results in `Removed` if its file is gone and closed.
+    /// Results in `Removed` if its file is gone and closed, or in `Lingers`.
     RemoveIfDeleted(Member<H>),
     /// Results in `Concluded` if this member that has left has nothing more to send.
     Conclude(Member<H>),
@@ -158,6 +162,8 @@ pub(crate) struct Machine<H> {
     asleep: BTreeSet<PathBuf>,
     /// Members that have stopped, perhaps only because the program is deleting them.
     stopped: BTreeMap<PathBuf, Stop>,
+    /// The members that lingered at the last examination.
+    lingering: BTreeSet<PathBuf>,
     /// The members that have left and are not concluded, the oldest first.
     left: Vec<Member<H>>,
     joined: u64,
@@ -184,6 +190,7 @@ impl<H: Clone> Machine<H> {
             awake: BTreeSet::new(),
             asleep: BTreeSet::new(),
             stopped: BTreeMap::new(),
+            lingering: BTreeSet::new(),
             left: Vec::new(),
             joined: 0,
             created: 0,
@@ -222,6 +229,10 @@ impl<H: Clone> Machine<H> {
         &self.postponed
     }
 
+    pub fn lingering(&self) -> &BTreeSet<PathBuf> {
+        &self.lingering
+    }
+
     pub fn has_ended(&self) -> bool {
         self.has_ended
     }
@@ -256,6 +267,11 @@ impl<H: Clone> Machine<H> {
             Input::Examined(purpose, changes) => self.apply(purpose, changes),
             Input::Settled(purpose) => self.settle(now_ms, purpose),
             Input::Removed(file) => self.remove(&file),
+            Input::Lingers(file) => {
+                self.stopped.remove(&file);
+                self.lingering.insert(file);
+                Vec::new()
+            }
             Input::Concluded(id) => {
                 self.left.retain(|member| member.id != id);
                 Vec::new()
@@ -307,8 +323,15 @@ impl<H: Clone> Machine<H> {
         for file in changes.touched {
             outputs.extend(self.wake(file));
         }
+        // Most opens only read, so the member gets threads only if it cannot fall asleep again.
+        for file in changes.opened {
+            if self.wake(file.clone()).is_some() {
+                outputs.push(Output::TrySleep(self.members[&file].clone()));
+            }
+        }
         // No event shows the close of a database that was deleted while it was open.
-        let may_have_closed = !self.stopped.is_empty() || matches!(purpose, Purpose::Retry { .. } | Purpose::Close);
+        let has_stopped = !std::mem::take(&mut self.lingering).is_empty() || !self.stopped.is_empty();
+        let may_have_closed = has_stopped || matches!(purpose, Purpose::Retry { .. } | Purpose::Close);
         // Before the starts, because a capture folder may have moved with its database.
         if changes.has_removal || may_have_closed || !changes.created.is_empty() {
             outputs.extend(self.awake().cloned().map(Output::RemoveIfDeleted));

@@ -98,7 +98,7 @@ pub(crate) struct Database {
 impl Database {
     /// Why its capture cannot continue.
     pub fn stop_reason(&self) -> Option<Error> {
-        if self.has_stopped.load(Ordering::SeqCst) {
+        if self.has_stopped.load(Ordering::SeqCst) && !self.capture.lingers() {
             return self.capture.health().cause.map(Error::Capture);
         }
         self.refusal()
@@ -344,6 +344,10 @@ impl Host for Launcher {
             self.begin_end(database);
         }
         is_removed
+    }
+
+    fn lingers(&self, database: &Arc<Database>) -> bool {
+        database.capture.lingers()
     }
 
     fn conclude(&mut self, database: &Arc<Database>) -> bool {

@@ -125,9 +125,9 @@ codes! {
          every minute. With `--files` and no gate, it comes a minute after the start."
         "Give `protect` the program's path. On Linux, the warning names the SQLite files that the program has open.";
     WalElsewhere "wal_elsewhere" Unprotected Failed
-        "A program has opened the database through a link, and keeps its `-wal` beside that name. Its commits are \
-         not replicated, and the gate does not wait for them."
-        "Give every program the file's real path.";
+        "A program has opened the database through a link or a mount of the file alone, and keeps its `-wal` beside \
+         that name. Its commits are not replicated, and the gate holds responses until it closes the database."
+        "Give every program the file's real path, or mount the file's folder.";
     Uncovered "uncovered" Unprotected Failed
         "A path of the directory may take commits that are not replicated. The gate does not hold for it."
         "Move the database into the directory, or use `--also` or `--exclude`.";

@@ -72,6 +72,9 @@ impl Launcher {
         if !has_successor && !capture.has_left() {
             return false;
         }
+        if capture.lingers() {
+            return false;
+        }
         if !self.is_in_batch() {
             std::thread::sleep(REMOVAL_PAUSE);
         }
@@ -80,7 +83,7 @@ impl Launcher {
             return true;
         }
         let started = Instant::now();
-        while !capture.is_closed() && started.elapsed() < CLOSE_TIMEOUT {
+        while !capture.is_closed() && !capture.lingers() && started.elapsed() < CLOSE_TIMEOUT {
             std::thread::sleep(REMOVAL_PAUSE);
         }
         capture.is_closed()

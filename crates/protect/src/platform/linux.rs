@@ -155,6 +155,8 @@ pub(crate) struct Watcher {
     directories: HashMap<i32, PathBuf>,
     /// The paths that are reported once. Hard links share their watch.
     awaited: HashMap<i32, BTreeSet<PathBuf>>,
+    /// Those of them whose report was an open.
+    opened: BTreeSet<PathBuf>,
     mounts: MountTable,
 }
 
@@ -164,11 +166,18 @@ impl Watcher {
 
     pub(crate) fn new() -> io::Result<Self> {
         let events = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        Ok(Self { events, directories: HashMap::new(), awaited: HashMap::new(), mounts: MountTable::open() })
+        Ok(Self {
+            events,
+            directories: HashMap::new(),
+            awaited: HashMap::new(),
+            opened: BTreeSet::new(),
+            mounts: MountTable::open(),
+        })
     }
 
     pub(crate) fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
         let entries = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::CLOSE_WRITE;
+        let next_change = WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF | WatchFlags::ONESHOT;
         let flags = match watch {
             // The application's own folder may have become a capture folder too, and its writes stay watched.
             Watch::Entries => entries | WatchFlags::MASK_ADD,
@@ -177,10 +186,11 @@ impl Watcher {
                 entries | WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::ONLYDIR | WatchFlags::EXCL_UNLINK
             }
             Watch::Uses => WatchFlags::OPEN | WatchFlags::CLOSE | WatchFlags::ONLYDIR | WatchFlags::EXCL_UNLINK,
-            Watch::NextChange => WatchFlags::MODIFY | WatchFlags::ATTRIB | WatchFlags::MOVE_SELF | WatchFlags::ONESHOT,
+            Watch::NextChange => next_change,
+            Watch::NextUse => next_change | WatchFlags::OPEN,
         };
         let descriptor = inotify::add_watch(&self.events, path, flags | WatchFlags::DONT_FOLLOW)?;
-        if watch == Watch::NextChange {
+        if matches!(watch, Watch::NextChange | Watch::NextUse) {
             self.awaited.entry(descriptor).or_default().insert(path.to_owned());
         } else {
             self.directories.insert(descriptor, path.to_owned());
@@ -203,6 +213,11 @@ impl Watcher {
             changed.append(&mut mounted);
         }
         Ok(changed)
+    }
+
+    /// The files whose [`Watch::NextUse`] has ended with an open, as far as [`Self::changed`] has read.
+    pub(crate) fn take_opened(&mut self) -> BTreeSet<PathBuf> {
+        std::mem::take(&mut self.opened)
     }
 
     /// For a watcher that has only [`Watch::Uses`]. Equal uses in a row count once, and an overflow loses some.
@@ -250,7 +265,8 @@ impl Watcher {
                 event => event?,
             };
             has_overflowed |= event.events().contains(ReadFlags::QUEUE_OVERFLOW);
-            changed.extend(self.awaited.remove(&event.wd()).unwrap_or_default());
+            let reported = if event.events().contains(ReadFlags::OPEN) { &mut self.opened } else { &mut changed };
+            reported.extend(self.awaited.remove(&event.wd()).unwrap_or_default());
             if event.events().contains(ReadFlags::IGNORED) {
                 self.directories.remove(&event.wd());
             } else if let Some(path) = self.directories.get(&event.wd()) {

@@ -26,6 +26,8 @@ pub(crate) enum Watch {
     Uses,
     /// A file, once: when it is written, renamed or deleted, or gets another mode.
     NextChange,
+    /// The same, or else when it is opened.
+    NextUse,
 }
 
 /// What a process has done with a file, whether it reads or writes it.

@@ -104,6 +104,10 @@ impl Watcher {
         Ok(None)
     }
 
+    pub(crate) fn take_opened(&mut self) -> BTreeSet<PathBuf> {
+        BTreeSet::new()
+    }
+
     pub(crate) fn read_uses(&mut self, _on_use: impl FnMut(PathBuf, Use)) {}
 
     pub(crate) fn queue(&self) -> io::Result<EventQueue> {

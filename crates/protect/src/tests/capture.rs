@@ -140,6 +140,13 @@ impl Capture {
         self.stop.is_none() && self.progress().acknowledged_lsn == self.ticket(disk)
     }
 
+    pub fn lingers(&self, disk: &Disk) -> bool {
+        let is_unchanged = |inode: usize| {
+            disk.inodes[inode].is_open && disk.path_of(inode).is_none() && disk.rows(inode) == Some(&self.log.0)
+        };
+        !self.is_fenced && !disk.files.contains_key(&self.file) && self.inode.is_some_and(is_unchanged)
+    }
+
     /// Whether it has left, and will send nothing more.
     pub fn has_ended(&self) -> bool {
         self.has_left && (self.is_fenced || self.progress().acknowledged_lsn == self.log.0.len() as u64)
@@ -160,10 +167,10 @@ impl Capture {
 
     /// Logs the new rows, and sends at most one request.
     pub fn run(&mut self, disk: &Disk, now_ms: u64) {
-        if self.is_asleep || self.has_ended() || (self.stop.is_some() && !self.has_left) {
+        if self.is_asleep || self.has_ended() || (self.stop.is_some() && !self.has_left && !self.lingers(disk)) {
             return;
         }
-        if !self.has_left {
+        if !self.has_left && self.stop.is_none() {
             let Some(rows) = self.rows(disk) else { return self.fail("file_replaced") };
             self.log.0.clone_from(rows);
         }

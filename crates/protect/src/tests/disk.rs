@@ -36,6 +36,7 @@ pub(super) struct Disk {
     directories: BTreeSet<PathBuf>,
     watches: BTreeMap<PathBuf, Watch>,
     events: BTreeSet<PathBuf>,
+    opened: BTreeSet<PathBuf>,
     pub has_overflowed: bool,
 }
 
@@ -71,8 +72,16 @@ impl Disk {
         if let Content::Database(rows) = &self.inodes[inode].content { Some(rows) } else { None }
     }
 
+    /// Another process opens it, and so uses up its watch.
+    pub fn open(&mut self, path: &Path) {
+        if self.watches.get(path) == Some(&Watch::NextUse) {
+            self.watches.remove(path);
+            self.opened.insert(path.to_owned());
+        }
+    }
+
     pub fn notify(&mut self, path: &Path, is_write: bool) {
-        let is_awaited = self.watches.get(path) == Some(&Watch::NextChange);
+        let is_awaited = matches!(self.watches.get(path), Some(Watch::NextChange | Watch::NextUse));
         if is_awaited {
             self.watches.remove(path);
         }
@@ -161,8 +170,12 @@ impl Files for SharedDisk {
         Ok((!has_overflowed).then_some(events))
     }
 
+    fn take_opened(&mut self) -> BTreeSet<PathBuf> {
+        std::mem::take(&mut self.disk.borrow_mut().opened)
+    }
+
     fn is_quiet(&self) -> bool {
         let disk = self.disk.borrow();
-        disk.events.is_empty() && !disk.has_overflowed
+        disk.events.is_empty() && disk.opened.is_empty() && !disk.has_overflowed
     }
 }

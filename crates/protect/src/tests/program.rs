@@ -1,6 +1,6 @@
 //! A program that creates, writes, copies, renames, damages and deletes its files.
 
-use super::disk::{Content, Disk, ROOT};
+use super::disk::{Content, Disk, Inode, ROOT};
 use crate::tree::classify::with_suffix;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
@@ -64,6 +64,10 @@ impl Program {
             disk.create(&self.new_path(), content);
             return "create";
         }
+        let is_deleted = |inode: &usize| disk.inodes[*inode].is_open && disk.path_of(*inode).is_none();
+        if let Some(inode) = (0..disk.inodes.len()).find(is_deleted).filter(|_| self.chance(15)) {
+            return self.use_deleted(&mut disk.inodes[inode]);
+        }
         let path = self.pick(&paths);
         let inode = disk.files[&path];
         let may_move = self.is_rough || !disk.inodes[inode].is_open;
@@ -93,8 +97,26 @@ impl Program {
                 disk.notify(&path, false);
                 "close"
             }
+            (12..14, _) => {
+                disk.open(&path);
+                "read"
+            }
             _ if is_just_renamed && !self.is_rough => "wait",
             _ => self.commit(disk, &path),
+        }
+    }
+
+    /// Neither causes an event.
+    fn use_deleted(&mut self, inode: &mut Inode) -> &'static str {
+        match &mut inode.content {
+            Content::Database(rows) if self.chance(50) => {
+                rows.push(self.next());
+                "commit after a deletion"
+            }
+            _ => {
+                inode.is_open = false;
+                "close after a deletion"
+            }
         }
     }
 

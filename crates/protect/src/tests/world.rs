@@ -35,6 +35,8 @@ pub(super) enum Violation {
     UnreplicatedCommit(PathBuf),
     /// A response passed a deletion, and the history lacks a commit that was logged before it.
     IncompleteHistory(PathBuf),
+    /// A response passed a commit to a database that had been deleted.
+    CommitToDeleted(PathBuf),
     /// A response confirmed a database that the machine which has taken over does not know.
     ConfirmedAfterTakeover(PathBuf),
     /// It is neither protected, excluded nor reported.
@@ -93,6 +95,10 @@ impl Host for SimulatedHost {
         is_settled
     }
 
+    fn keep_awake(&mut self, capture: &Handle, _: bool) {
+        capture.borrow_mut().is_asleep = false;
+    }
+
     fn check_sleep(&mut self, capture: &Handle) -> bool {
         self.has_nothing_pending(capture)
     }
@@ -120,6 +126,10 @@ impl Host for SimulatedHost {
         true
     }
 
+    fn lingers(&self, capture: &Handle) -> bool {
+        capture.borrow().lingers(&self.disk.borrow())
+    }
+
     fn conclude(&mut self, capture: &Handle) -> bool {
         let has_ended = capture.borrow().has_ended();
         self.trace.push(if has_ended { "conclude" } else { "still sending" });
@@ -141,6 +151,8 @@ impl Host for SimulatedHost {
 struct Shown {
     /// The rows of each database, by its inode.
     rows: Vec<(usize, Vec<u64>)>,
+    /// The same for the members that were deleted while they were open, with their names.
+    deleted: Vec<(usize, PathBuf, Vec<u64>)>,
     /// How many captures had left.
     left: usize,
 }
@@ -285,7 +297,9 @@ impl World {
         }
         for member in Vec::from_iter(self.driver.machine.awake().cloned()) {
             let stop = member.handle.borrow().stop.clone();
-            if let Some(error) = stop {
+            if self.driver.host.lingers(&member.handle) {
+                self.driver.host.trace.push("linger");
+            } else if let Some(error) = stop {
                 self.driver.step(self.now_ms, Input::Stopped(member, error));
             } else if self.chance(40) {
                 self.driver.step(self.now_ms, Input::Idle(member.file));
@@ -297,7 +311,11 @@ impl World {
     fn respond(&mut self) -> Checked {
         let disk = self.disk.borrow();
         let rows = Vec::from_iter(disk.files.values().filter_map(|inode| Some((*inode, disk.rows(*inode)?.clone()))));
-        let shown = Shown { rows, left: self.driver.host.left.len() };
+        let deleted = self.driver.machine.members().values().filter_map(|member| {
+            let inode = member.handle.borrow().inode.filter(|inode| disk.path_of(*inode).is_none())?;
+            Some((inode, member.file.clone(), disk.rows(inode)?.clone()))
+        });
+        let shown = Shown { rows, deleted: deleted.collect(), left: self.driver.host.left.len() };
         drop(disk);
         if self.driver.has_nothing_pending() {
             self.driver.host.trace.push("release at once");
@@ -344,6 +362,8 @@ impl World {
                 capture if member.has_left => {
                     hold.step(self.now_ms, Progress { is_stopped: false, ..capture.progress() })
                 }
+                capture if capture.lingers(&self.disk.borrow()) => hold
+                    .step(self.now_ms, Progress { logged_ticket: u64::MAX, is_stopped: false, ..capture.progress() }),
                 capture => hold.step(self.now_ms, capture.progress()),
             };
             match decision {
@@ -369,6 +389,11 @@ impl World {
         for capture in self.driver.host.left[..shown.left].iter().map(|capture| capture.borrow()) {
             if !capture.is_fenced && !restore(&self.store, &capture.file).starts_with(capture.logged_rows()) {
                 return Err(Violation::IncompleteHistory(capture.file.clone()));
+            }
+        }
+        for (inode, file, rows) in &shown.deleted {
+            if disk.inodes[*inode].is_open && !restore(&self.store, file).starts_with(rows) {
+                return Err(Violation::CommitToDeleted(file.clone()));
             }
         }
         for (inode, rows) in &shown.rows {

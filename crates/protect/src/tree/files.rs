@@ -39,6 +39,8 @@ pub(crate) trait Files {
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()>;
     /// The watched paths that have changed since the last call. `None` if any may have.
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>>;
+    /// The files that were opened, as of that call. No later change to them is reported until they are watched again.
+    fn take_opened(&mut self) -> BTreeSet<PathBuf>;
     /// Whether [`Self::changed`] is certain to find nothing.
     fn is_quiet(&self) -> bool;
 
@@ -102,6 +104,10 @@ impl Files for OsFiles {
 
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
         self.0.as_mut().map_or(Ok(None), Watcher::changed)
+    }
+
+    fn take_opened(&mut self) -> BTreeSet<PathBuf> {
+        self.0.as_mut().map(Watcher::take_opened).unwrap_or_default()
     }
 
     fn is_quiet(&self) -> bool {

@@ -114,14 +114,15 @@ impl<F: Files> Tree<F> {
 
     /// Makes [`Self::changes`] report the next change to any of a member's files. Returns whether it can.
     pub fn watch_member(&mut self, file: &Path) -> bool {
-        let mut paths = ["", WAL_SUFFIXES[0], WAL_SUFFIXES[1]].into_iter().map(|suffix| with_suffix(file, suffix));
         // The folder's watch shows the creation of a `-wal`.
-        paths.all(|path| {
-            self.files
-                .watch(&path, Watch::NextChange)
-                .err()
-                .is_none_or(|error| error.kind() == ErrorKind::NotFound && path != file)
-        }) && self.files.watch(&with_suffix(file, CAPTURE_SUFFIX), Watch::Entries).is_ok()
+        let has_logs = WAL_SUFFIXES.into_iter().all(|suffix| {
+            let watched = self.files.watch(&with_suffix(file, suffix), Watch::NextChange);
+            watched.err().is_none_or(|error| error.kind() == ErrorKind::NotFound)
+        });
+        // A connection that keeps its `-wal` elsewhere commits without a change to these files.
+        has_logs
+            && self.files.watch(file, Watch::NextUse).is_ok()
+            && self.files.watch(&with_suffix(file, CAPTURE_SUFFIX), Watch::Entries).is_ok()
     }
 
     /// Whether [`Self::changes`] is certain to find nothing.
@@ -148,7 +149,7 @@ impl<F: Files> Tree<F> {
         let journaled = BTreeSet::from_iter(journaled.flatten().filter(is_file));
         changed.extend(journaled.iter().cloned());
 
-        let mut changes = Changes::default();
+        let mut changes = Changes { opened: self.files.take_opened(), ..Changes::default() };
         for path in &changed {
             let held = Vec::from_iter(at_or_below(members, path).cloned());
             changes.has_removal |= !held.is_empty() && !self.files.kind(path).is_ok_and(|kind| kind == Kind::File);

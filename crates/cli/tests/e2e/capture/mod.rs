@@ -18,6 +18,7 @@ mod forms;
 mod full_disks;
 mod gate;
 mod harm;
+mod hidden_logs;
 mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod idle;
@@ -27,6 +28,7 @@ mod mounts;
 mod moved_folders;
 #[cfg(target_os = "linux")]
 mod moves;
+mod open_deletions;
 mod outages;
 #[cfg(target_os = "linux")]
 mod pauses;

@@ -134,24 +134,6 @@ fn damaged_replacement_keeps_the_verdict_at_not_protected() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn wal_beside_a_hard_link_changes_the_verdict() {
-    let place = Place::new(Kind::Folder);
-    create(&place, FILE, 1);
-    stock_write(&place.path(FILE), WAL_MODE);
-    fs::hard_link(place.path(FILE), place.path("link.db")).unwrap();
-    let gated = place.gated("URL data/");
-    let open = Connection::open(place.path("link.db")).unwrap();
-    open.execute_batch(&insert(2)).unwrap();
-    let check = || place.run("db status data/ --check");
-    wait_for("the verdict", || Some(check()).filter(|it| it.status == 5 && it.stderr.contains("wal_elsewhere")));
-    drop(open);
-    confirm(&gated);
-    assert_eq!(place.restored("URL/old/a.db"), "1,2");
-    wait_for("the verdict to recover", || (check().status == 0).then_some(()));
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_in_a_later_format_is_not_protected_and_is_not_taken_for_damaged() {
     let place = Place::new(Kind::Folder);
     create(&place, FILE, 1);

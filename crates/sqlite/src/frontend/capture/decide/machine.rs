@@ -28,6 +28,8 @@ const CREATION_POLL_MS: u64 = 100;
 const RETRY_FACTOR: u64 = 4;
 const RETRY_MS_MIN: u64 = 100;
 const RETRY_MS_MAX: u64 = 10_000;
+/// A log that seems hidden is usually about to appear, so the pause between two looks is a part of the time so far.
+const HIDDEN_LOG_PAUSE_DIVISOR: u64 = 4;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Phase {
@@ -70,8 +72,8 @@ struct Running {
     /// What a [`Job::Log`] has taken, and the ticket that this completes.
     frames: Frames,
     ticket: u64,
-    /// The last ticket that was issued before it started.
-    issued_ticket: u64,
+    /// The last ticket that a comparison completes.
+    visible_ticket: u64,
     /// It started after the application's end, and so finds the last commit.
     is_last: bool,
 }
@@ -86,6 +88,8 @@ pub struct Machine {
     queued_at_ms: u64,
 
     issued_ticket: u64,
+    /// The ticket of the last frames that were queued.
+    queued_ticket: u64,
     /// The last ticket that a response got.
     awaited_ticket: u64,
     covered_ticket: u64,
@@ -94,6 +98,8 @@ pub struct Machine {
     epoch: u64,
     acknowledged_lsn: u64,
 
+    /// Since when a connection may have had commits in a log that capture cannot find.
+    hidden_since_ms: Option<u64>,
     open_at_ms: u64,
     retry_at_ms: u64,
     /// When the file may be compared again, unless a response waits for that.
@@ -114,12 +120,14 @@ impl Machine {
             queued: Frames::default(),
             queued_at_ms: 0,
             issued_ticket: 0,
+            queued_ticket: 0,
             awaited_ticket: 0,
             covered_ticket: 0,
             logged_ticket: 0,
             logged_lsn: 0,
             epoch: 0,
             acknowledged_lsn: 0,
+            hidden_since_ms: None,
             open_at_ms: 0,
             retry_at_ms: 0,
             compare_at_ms: 0,
@@ -223,6 +231,15 @@ impl Machine {
         self.retry_at_ms = now_ms + RETRY_MS_MIN;
     }
 
+    /// Precedes the evidence of the same poll. While a log is hidden, that covers no ticket.
+    pub(crate) fn note_hidden_log(&mut self, now_ms: u64, is_hidden: bool) {
+        self.hidden_since_ms = is_hidden.then(|| self.hidden_since_ms.unwrap_or(now_ms));
+    }
+
+    pub(crate) fn queued_ticket(&self) -> u64 {
+        self.queued_ticket
+    }
+
     pub(crate) fn copy_bytes_left(&self) -> u64 {
         COPIED_BYTES_MAX - self.queued.copied_bytes - self.taken().copied_bytes
     }
@@ -272,19 +289,25 @@ impl Machine {
             self.queued.has_uncopied = true;
         }
         self.issued_ticket += 1;
+        self.queued_ticket = self.issued_ticket;
+    }
+
+    /// The last ticket whose commits a read of the source would find now.
+    fn visible_ticket(&self) -> u64 {
+        if self.hidden_since_ms.is_some() { self.covered_ticket } else { self.issued_ticket }
     }
 
     fn observe(&mut self, evidence: Evidence) {
         match evidence {
             _ if !self.is_following() => {}
-            Evidence::Explained => self.covered_ticket = self.issued_ticket,
+            Evidence::Explained => self.covered_ticket = self.visible_ticket(),
             _ => self.phase = Phase::Interrupted,
         }
     }
 
     fn issue(&mut self, now_ms: u64, evidence: Evidence) -> u64 {
         self.observe(evidence);
-        if !self.is_following() {
+        if !self.is_following() || self.hidden_since_ms.is_some() {
             // The last ticket may be covered already, and must not stand for commits that were not seen.
             self.issued_ticket += 1;
             self.open_at_ms = now_ms;
@@ -316,6 +339,11 @@ impl Machine {
             Some(Ending::Syncing) => Job::End,
             None if now_ms >= self.maintain_at_ms => Job::Maintain,
             None if now_ms < self.work_at_ms() => return None,
+            None if self.awaits_hidden_log() => {
+                let waited_ms = now_ms - self.hidden_since_ms.unwrap_or(now_ms);
+                self.retry_at_ms = now_ms + (waited_ms / HIDDEN_LOG_PAUSE_DIVISOR).clamp(1, RETRY_MS_MIN);
+                return None;
+            }
             None if has_room => self.next_job(),
             // Frames in memory can wait without holding the application back.
             None if self.is_following() && self.is_copied() => {
@@ -325,6 +353,12 @@ impl Machine {
             None => Job::Report(Obstacle::BacklogFull),
         };
         Some(self.run(now_ms, job))
+    }
+
+    /// Whether no job would complete a ticket.
+    fn awaits_hidden_log(&self) -> bool {
+        let has_logged_all = self.queued.is_empty() && self.logged_ticket == self.covered_ticket;
+        self.hidden_since_ms.is_some() && self.is_following() && has_logged_all
     }
 
     fn next_job(&self) -> Job {
@@ -353,7 +387,7 @@ impl Machine {
             started_ms: now_ms,
             frames,
             ticket: self.covered_ticket,
-            issued_ticket: self.issued_ticket,
+            visible_ticket: self.visible_ticket(),
             is_last: self.is_finishing(),
         });
         Output::Run(job)
@@ -378,8 +412,8 @@ impl Machine {
             (Job::Compare(_), Outcome::Logged { lsn, needs_checkpoint }) => {
                 self.phase = Phase::Following;
                 // Later tickets may stand for commits that the comparison has missed.
-                self.covered_ticket = running.issued_ticket;
-                self.logged(now_ms, Running { ticket: running.issued_ticket, ..running }, lsn, needs_checkpoint);
+                self.covered_ticket = running.visible_ticket;
+                self.logged(now_ms, Running { ticket: running.visible_ticket, ..running }, lsn, needs_checkpoint);
                 self.compare_at_ms = now_ms + ((now_ms - running.started_ms) * RETRY_FACTOR).max(RETRY_MS_MIN);
             }
             (Job::Log, Outcome::Logged { lsn, needs_checkpoint }) => {

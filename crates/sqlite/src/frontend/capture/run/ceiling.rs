@@ -19,7 +19,7 @@ impl Capture {
         let mut worked_at = started;
         loop {
             let queue = lock(&self.shared.queue);
-            let progress = queue.machine.progress();
+            let progress = self.local_progress(&queue);
             if progress.is_working {
                 worked_at = Instant::now();
             }

@@ -195,15 +195,16 @@ impl Monitor {
     pub fn check_log_place(&mut self, context: &Context, source: &Source) {
         let closes = source.reader().database_closes;
         self.locked_without_log = match self.locked_without_log {
-            _ if !source.may_have_log_elsewhere() => None,
+            _ if !source.reader().may_have_log_elsewhere() => None,
             Some((since, earlier)) if earlier == closes => Some((since, closes)),
             _ => Some((Instant::now(), closes)),
         };
         if self.locked_without_log.is_none_or(|(since, _)| since.elapsed() < LOCKED_WITHOUT_LOG) {
             self.hidden_log = None;
         } else if self.hidden_log.is_none() {
-            let text = "a program has opened it through a link, and keeps its -wal there, so those commits are not \
-                replicated. Have every program open this path";
+            let text = "a program has opened it through a link or a mount of the file alone, and keeps its -wal there. \
+                Those commits are not replicated, and a gate holds responses. Have every program open this path, or \
+                mount its folder";
             context.notice(&self.hidden_log.insert(Condition::coded(Code::WalElsewhere, text)).message);
         }
     }

@@ -6,7 +6,7 @@ use crate::frontend::capture::decide::machine::{Input, Job, Machine, Outcome, Ou
 use crate::frontend::capture::end::End;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::platform::os::Identity;
-use crate::frontend::capture::source::{Changes, Depth, Source, Span};
+use crate::frontend::capture::source::{Changes, Connections, Depth, Mark, Source, Span};
 use crate::local::engine::AppendFailed;
 use crate::sys::guard::lock;
 use std::sync::{Arc, Condvar, Mutex, OnceLock};
@@ -35,6 +35,8 @@ pub(crate) struct Queue {
     /// The commit with which a database that has appeared during the run was first logged.
     pub opened_lsn: u64,
     spans: Vec<Span>,
+    /// The source at the last poll that explained everything, and the ticket of its commits so far.
+    pub last_seen: Option<(Mark, u64)>,
     /// Counts the followers, so that an earlier one ends.
     pub generation: u64,
     /// When the gate first relayed a response, or when a program without a gate is assumed to be up.
@@ -70,6 +72,7 @@ impl Shared {
             page_size: 0,
             opened_lsn: 0,
             spans: Vec::new(),
+            last_seen: None,
             generation: 0,
             responded_at: None,
             finish_by: None,
@@ -168,6 +171,7 @@ impl Queue {
         reader.copy_bytes_max = self.machine.copy_bytes_left();
         // The comparison that follows a failure reports it.
         drop(reader.poll(depth));
+        self.machine.note_hidden_log(self.now_ms(), reader.connections == Connections::WithoutLog);
         if reader.state.ending().is_some() {
             self.machine.step(self.now_ms(), Input::Check);
         }
@@ -177,7 +181,7 @@ impl Queue {
         if reader.state.spans().iter().any(|span| span.end.page_size != self.page_size) {
             reader.state.change(&Changes::default());
         }
-        let spans = reader.take_spans();
+        let (spans, mark) = (reader.take_spans(), reader.mark());
         drop(reader);
         let Some(spans) = spans else {
             self.step(Input::Interrupted(Evidence::DatabaseChanged));
@@ -188,6 +192,7 @@ impl Queue {
             self.step(Input::Queued { bytes: span.bytes(), is_copied });
             self.spans.push(span);
         }
+        self.last_seen = Some((mark, self.machine.queued_ticket()));
         Evidence::Explained
     }
 
@@ -207,11 +212,7 @@ impl Queue {
         self.poll(Depth::Quick);
         let was_quiet = is_quiet();
         let evidence = self.poll(Depth::Thorough);
-        was_quiet
-            && is_quiet()
-            && !source.may_have_log_elsewhere()
-            && evidence == Evidence::Explained
-            && self.machine.is_at_rest()
+        was_quiet && is_quiet() && evidence == Evidence::Explained && self.machine.is_at_rest()
     }
 }
 

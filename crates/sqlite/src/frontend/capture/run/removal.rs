@@ -31,7 +31,7 @@ impl Capture {
         self.is_missing() || matches!(self.ending(), Some(Ending::Left { .. } | Ending::Overwritten { .. }))
     }
 
-    fn ending(&self) -> Option<Ending> {
+    pub(super) fn ending(&self) -> Option<Ending> {
         self.shared.source()?.ending()
     }
 
@@ -109,7 +109,7 @@ impl Capture {
     }
 
     /// A folder may have taken its name, or a file that of its folder, before capture has opened it.
-    fn is_missing(&self) -> bool {
+    pub(super) fn is_missing(&self) -> bool {
         match self.context.source.database.metadata() {
             Ok(found) => found.is_dir(),
             Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),

@@ -4,9 +4,11 @@
 //! when frames alone cannot continue. Every system call goes through [`Files`].
 
 mod comparison;
+mod elsewhere;
 mod frames;
 mod index;
 mod journal;
+mod mark;
 mod pause;
 mod reader;
 mod slots;
@@ -18,9 +20,11 @@ mod view;
 mod wal;
 
 pub(super) use comparison::{Snapshot, Target};
+pub(super) use elsewhere::Connections;
 pub(super) use frames::Span;
 pub use frames::read_published;
 pub(super) use index::Index;
+pub(super) use mark::Mark;
 pub(super) use reader::Depth;
 pub(super) use slots::Slots;
 pub(super) use state::StrayWriter;
@@ -179,14 +183,6 @@ impl Source {
     /// An idle connection in rollback mode holds no lock.
     pub fn is_locked(&self) -> io::Result<bool> {
         Ok(self.database.other_lock(EXCLUSIVE)? != Access::Unlocked)
-    }
-
-    /// Whether a connection has the file in WAL mode, although no log lies beside it. SQLite is in that state for a
-    /// moment at each first open and last close.
-    pub fn may_have_log_elsewhere(&self) -> bool {
-        let reader = self.reader();
-        let has_no_log = reader.is_wal_mode && reader.wal.is_none() && reader.journal.is_none();
-        has_no_log && self.is_locked().unwrap_or(false)
     }
 
     /// The wal-index as of the last poll, and its file.

@@ -3,6 +3,7 @@
 //! SQLite writes the database file only while a log covers those pages. So the order of the events shows which log
 //! explains each write, and any other write costs a comparison of the whole file.
 
+use super::elsewhere::Connections;
 use super::frames::Span;
 use super::journal::Journal;
 use super::state::{Changes, Ending, State, Stray, StrayWriter};
@@ -64,7 +65,7 @@ pub(super) struct Unsynced {
 
 pub(crate) struct Reader {
     files: Arc<dyn Files>,
-    database: Arc<dyn Handle>,
+    pub(super) database: Arc<dyn Handle>,
     pub state: State,
     /// What comparisons have taken from the state, and have not logged yet.
     pub(super) unlogged: Changes,
@@ -96,6 +97,8 @@ pub(crate) struct Reader {
     pub(super) journal_deletions: u64,
     /// The database file has been written since the reader began.
     pub(super) has_seen_write: bool,
+    /// As the last thorough poll has found them.
+    pub connections: Connections,
     /// A comparison has given up waiting for the program.
     pub has_stalled: bool,
     pub(super) page_size: u32,
@@ -139,6 +142,7 @@ impl Reader {
             database_closes: 0,
             journal_deletions: 0,
             has_seen_write: false,
+            connections: Connections::Visible { has_wal_mode: false },
             has_stalled: false,
             page_size: 0,
             is_wal_mode: false,
@@ -181,6 +185,8 @@ impl Reader {
     }
 
     fn check_files_and_absorb(&mut self) -> io::Result<()> {
+        // Before the stamp, which then shows the checkpoint of a hidden log whose connection has closed.
+        self.connections = self.find_connections()?;
         let clock = self.files.file_clock();
         let stamp = self.stamp()?;
         let is_settled = stamp.version.is_some_and(|version| version.is_settled(clock));
@@ -383,7 +389,7 @@ impl Reader {
         self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !is_attached
     }
 
-    fn wals(&self) -> impl Iterator<Item = &Wal> {
+    pub(super) fn wals(&self) -> impl Iterator<Item = &Wal> {
         self.wal.iter().chain(self.orphans.iter().map(|orphan| &orphan.wal))
     }
 
@@ -571,6 +577,7 @@ impl Reader {
     pub fn is_busy(&self) -> io::Result<bool> {
         let is_committing = self.journal.as_ref().is_some_and(|journal| journal.has_written);
         let has_abandoned_commit = self.wal.as_ref().is_some_and(Wal::has_abandoned_commit);
-        Ok(is_committing || self.is_wal_busy()? || has_abandoned_commit || !self.orphans.is_empty())
+        let is_busy = is_committing || self.is_wal_busy()? || has_abandoned_commit || !self.orphans.is_empty();
+        Ok(is_busy || self.may_hide_commits()?)
     }
 }

@@ -91,3 +91,18 @@ fn nothing_is_logged_before_the_source_is_checked() {
     check(&mut machine, &[(1, Input::Offer { has_room: true }, None), (2, Input::Finish, None), (90, READY, None)]);
     check(&mut machine, &[(99, checked, None), (99, READY, run(Job::Log))]);
 }
+
+#[test]
+fn no_ticket_is_logged_while_a_log_is_hidden() {
+    let mut machine = Machine::following(1);
+    machine.note_hidden_log(0, true);
+    check(&mut machine, &[(0, Input::Response(Evidence::Explained), Some(Output::Ticket(1))), (40, READY, None)]);
+    assert_eq!(machine.deadline_ms(), 50);
+    // A checkpoint of that log has written the file, and later commits may follow it.
+    let changed = Input::Ready { evidence: Evidence::DatabaseChanged, has_room: true };
+    check(&mut machine, &[(50, changed, run(Job::Compare(Comparison::Verify))), (51, logged(2), None)]);
+    assert_eq!(machine.progress().logged_ticket, 0);
+    machine.note_hidden_log(60, false);
+    check(&mut machine, &[(60, READY, run(Job::Log)), (61, logged(2), None)]);
+    assert_eq!(machine.progress().logged_ticket, 1);
+}

@@ -1,0 +1,81 @@
+//! Databases of a directory that are deleted while a connection has them open.
+
+use super::directories::confirm;
+use super::gate::{Gated, line};
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::insert;
+use crate::content::stock_write;
+use crate::fixture::wait_for;
+use rusqlite::Connection;
+use std::fs;
+use std::io::Write as _;
+
+const MAIN: &str = "data/main.db";
+const TENANT: &str = "data/tenant/a.db";
+const WARNING: &str = "was deleted or moved away while it was open";
+
+fn with_open_tenant(flags: &str, mode: &str) -> (Place, Gated, Connection) {
+    let place = Place::new(Kind::Folder);
+    create(&place, MAIN, 1);
+    create(&place, TENANT, 1);
+    let gated = place.gated(&format!("URL data/ {flags}"));
+    let open = Connection::open(place.path(TENANT)).expect("it opens");
+    open.execute_batch(&format!("PRAGMA journal_mode = {mode}; {}", insert(2))).expect("it commits");
+    confirm(&gated);
+    (place, gated, open)
+}
+
+fn delete_files(place: &Place, suffixes: &[&str]) {
+    for suffix in suffixes {
+        fs::remove_file(place.path(&format!("{TENANT}{suffix}"))).expect("it exists");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn program_goes_on_while_it_commits_nothing_to_the_deleted_database() {
+    let deletions: [(&str, &str, fn(&Place)); 4] = [
+        ("", "WAL", |place| delete_files(place, &["-wal", "-shm", ""])),
+        ("--files", "WAL", |place| fs::remove_dir_all(place.path("data/tenant")).unwrap()),
+        ("", "WAL", |place| fs::rename(place.path("data/tenant"), place.path("trash")).unwrap()),
+        ("--files", "DELETE", |place| delete_files(place, &[""])),
+    ];
+    for (flags, mode, delete) in deletions {
+        let (place, mut gated, open) = with_open_tenant(flags, mode);
+        delete(&place);
+        stock_write(&place.path(MAIN), &insert(2));
+        confirm(&gated);
+        assert_eq!(place.restored("URL/main.db"), "1,2");
+        gated.capture.wait_for(WARNING);
+        let await_status = |status| {
+            wait_for("the verdict", || (place.run("db status data/ --check").status == status).then_some(()));
+        };
+        // With `--files`, a restore would bring back what the program has deleted.
+        await_status(if flags.is_empty() { 0 } else { 5 });
+        drop(open);
+        confirm(&gated);
+        await_status(0);
+        gated.capture.stop();
+        place.run("restore URL copy/").ok();
+        assert_eq!(place.path("copy/tenant/a.db").exists(), flags.is_empty());
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn later_commit_stops_the_program_and_a_start_restores_the_database() {
+    for (flags, mode) in [("--files", "WAL"), ("", "MEMORY")] {
+        let (place, mut gated, open) = with_open_tenant(flags, mode);
+        delete_files(&place, &[""]);
+        confirm(&gated);
+        gated.capture.wait_for(WARNING);
+        let (client, mut response) = gated.connection();
+        open.execute_batch(&insert(3)).unwrap();
+        drop(response.write_all(b"saved\n"));
+        assert_ne!(line(&client), Ok("saved\n".to_owned()));
+        gated.capture.ends(1, "file_replaced");
+        drop(open);
+        assert_eq!(place.sql(&format!("URL data/ {flags}"), TENANT, super::site::ROWS).ok(), "1,2\n");
+    }
+}

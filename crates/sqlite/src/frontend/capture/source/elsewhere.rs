@@ -1,0 +1,61 @@
+//! Notices a connection whose `-wal` is not beside the database.
+//!
+//! SQLite puts the `-wal` beside the name that it has opened, which may be a hard link or a mount of the file alone. Such
+//! commits show only once a checkpoint has copied them. Until then, only the connection's lock shows that there may be any.
+
+use super::reader::Reader;
+use crate::formats::first_page::{HEADER_BYTES, is_in_wal_mode};
+use crate::frontend::capture::platform::os::{Access, EXCLUSIVE};
+use std::io;
+
+/// What a look at the database's lock has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Connections {
+    /// None could have a log elsewhere. With `has_wal_mode`, the next one needs no switch to WAL mode.
+    Visible { has_wal_mode: bool },
+    /// One has the exclusive lock, and may have kept that since it switched to WAL mode. Only its next statement would
+    /// then create the `-wal`, so no response may wait for that.
+    MayHaveSwitched,
+    /// One can write, and uses no log beside the file. SQLite is also in that state for a moment at each first open and
+    /// last close.
+    WithoutLog,
+}
+
+impl Reader {
+    pub(super) fn find_connections(&self) -> io::Result<Connections> {
+        let lock = self.database.other_lock(EXCLUSIVE)?;
+        if lock == Access::Unlocked || !self.has_unused_log()? || self.database.is_open_for_writing() == Some(false) {
+            return Ok(Connections::Visible { has_wal_mode: self.is_wal_mode && lock != Access::Exclusive });
+        }
+        let had_wal_mode =
+            matches!(self.connections, Connections::Visible { has_wal_mode: true } | Connections::WithoutLog);
+        Ok(if lock == Access::Shared || had_wal_mode { Connections::WithoutLog } else { Connections::MayHaveSwitched })
+    }
+
+    /// As of the last thorough poll.
+    pub fn may_have_log_elsewhere(&self) -> bool {
+        !matches!(self.connections, Connections::Visible { .. })
+    }
+
+    /// Whether such a connection may exist, or may begin without another open. Neither causes a write that is seen.
+    pub fn may_hide_commits(&self) -> io::Result<bool> {
+        Ok(self.may_have_log_elsewhere() || (self.has_unused_log()? && self.database.has_writer()))
+    }
+
+    /// Whether the file is in WAL mode, and no process uses a log beside it.
+    fn has_unused_log(&self) -> io::Result<bool> {
+        if self.journal.is_some() {
+            return Ok(false);
+        }
+        for wal in self.wals() {
+            // A connection that has lost its locks still has the `-wal` open.
+            if wal.is_attached()? || wal.file.as_ref().is_none_or(|file| file.is_open_for_writing() != Some(false)) {
+                return Ok(false);
+            }
+        }
+        // The mode of the last comparison would miss a switch.
+        let mut header = [0; HEADER_BYTES];
+        self.database.read_at(&mut header, 0)?;
+        Ok(is_in_wal_mode(&header))
+    }
+}

@@ -162,14 +162,16 @@ fn large_commits_are_streamed_and_get_a_snapshot() {
     let site = Site::start();
     highwater(["db", "retention", text(&site.file), "0"]).ok();
     let capture = site.capture(&[]);
+    // The first run may have found the new database between two of its commits.
+    let first = site.status()["commits"]["logged"].as_u64().unwrap();
     let application = site.connect();
     // After an early reset, a comparison would log these commits as one, which is too small for a snapshot.
     application.execute_batch("PRAGMA wal_autocheckpoint = 0").unwrap();
     application.execute_batch("CREATE TABLE big AS SELECT randomblob(9000000) AS b").unwrap();
     application.execute_batch("UPDATE big SET b = randomblob(9000000); DELETE FROM big; VACUUM").unwrap();
-    wait_for("each commit", || (site.status()["commits"]["logged"] == 5).then_some(()));
+    wait_for("each commit", || (site.status()["commits"]["logged"] == first + 4).then_some(()));
     truncate_wal(&application);
-    wait_for("a snapshot", || site.status()["snapshot"]["commit"].as_u64().filter(|commit| *commit > 2));
+    wait_for("a snapshot", || site.status()["snapshot"]["commit"].as_u64().filter(|commit| *commit > first + 1));
     drop(application);
     capture.stop();
     highwater(["db", "verify", text(&site.file), &site.url]).ok();

@@ -77,6 +77,34 @@ fn writer_without_a_busy_timeout_waits_for_a_comparison_and_does_not_fail() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn leftover_journal_does_not_keep_a_writer_without_one_from_being_paused() {
+    let place = Place::new(Kind::Folder);
+    let file = place.path(FILE);
+    create(&place, FILE, 0);
+    stock_write(&file, &format!("{FILLER}; PRAGMA journal_mode = PERSIST; UPDATE t SET n = 1"));
+    let journal = fs::File::open(place.path("data/a.db-journal")).unwrap();
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    let (commits, is_done) = (AtomicU64::new(0), AtomicBool::new(false));
+    let response = std::thread::scope(|scope| {
+        scope.spawn(|| write_until(&file, "journal_mode = MEMORY", false, &commits, &is_done));
+        wait_for("commits", || (commits.load(SeqCst) > 100).then_some(()));
+        // SQLite sets the journal's owner at each look, but only as root.
+        scope.spawn(|| {
+            while !is_done.load(SeqCst) {
+                std::os::unix::fs::fchown(&journal, None, None).unwrap();
+                std::thread::sleep(Duration::from_millis(20));
+            }
+        });
+        let response = line(&respond(&gated));
+        is_done.store(true, SeqCst);
+        response
+    });
+    assert_eq!(response.as_deref(), Ok("saved\n"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn copy_that_does_not_truncate_is_stored_only_when_it_is_complete() {
     const FIRST_TWO_PAGES: usize = 8_192;
     for (mode, is_newer, also_reads) in

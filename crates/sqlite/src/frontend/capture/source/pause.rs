@@ -4,6 +4,7 @@
 //! writer's next open of a file, and takes a lock only if the writer never opens one.
 
 use super::Source;
+use super::reader::Reader;
 use super::slots::Slots;
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::frontend::capture::platform::os::{Identity, SHARED, Version};
@@ -23,6 +24,7 @@ pub(super) struct Sighting {
     wal: Option<Identity>,
     journal: Option<Version>,
     database_closes: u64,
+    journal_writes: u64,
     journal_deletions: u64,
 }
 
@@ -31,7 +33,8 @@ impl Sighting {
         let journal = source.files.version(Part::Journal)?;
         let reader = source.reader();
         let wal = reader.wal_file().map(|wal| wal.id());
-        Ok(Self { wal, journal, database_closes: reader.database_closes, journal_deletions: reader.journal_deletions })
+        let Reader { database_closes, journal_writes, journal_deletions, .. } = *reader;
+        Ok(Self { wal, journal, database_closes, journal_writes, journal_deletions })
     }
 }
 
@@ -59,7 +62,10 @@ impl<'a> Pause<'a> {
         }
         // In the journal modes `TRUNCATE` and `PERSIST`, each transaction opens the same journal again.
         let is_rewritten = |(old, new): (Version, Version)| old.identity == new.identity && old != new;
-        let reopened = if earlier.journal.zip(now.journal).is_some_and(is_rewritten) {
+        // A writer in another mode only reads a journal that is left over, which a lease does not delay. As root, it still
+        // moves that file's change time.
+        let has_write = now.journal_writes > earlier.journal_writes || !source.files.has_events();
+        let reopened = if has_write && earlier.journal.zip(now.journal).is_some_and(is_rewritten) {
             Some(Part::Journal)
         } else if is_wal_mode || now.database_closes > earlier.database_closes || !source.files.has_events() {
             Some(Part::Database)

@@ -94,6 +94,7 @@ pub(crate) struct Reader {
     pub(super) has_accepted_lock: bool,
     /// How often a descriptor that could write the database was closed.
     pub database_closes: u64,
+    pub(super) journal_writes: u64,
     pub(super) journal_deletions: u64,
     /// The database file has been written since the reader began.
     pub(super) has_seen_write: bool,
@@ -140,6 +141,7 @@ impl Reader {
             kept_dot_lock: None,
             has_accepted_lock: false,
             database_closes: 0,
+            journal_writes: 0,
             journal_deletions: 0,
             has_seen_write: false,
             connections: Connections::Visible { has_wal_mode: false },
@@ -298,6 +300,7 @@ impl Reader {
                 Event::Opened(..) | Event::Found(_) | Event::Removed(_) => self.last,
                 _ => Last::Other,
             };
+            self.journal_writes += u64::from(matches!(event, Event::Written(Part::Journal)));
             self.was_used |= !matches!(event, Event::Found(_));
             self.unsynced.directory |= matches!(event, Event::Created(_) | Event::Removed(_) | Event::Found(_));
             if last != Last::DatabaseWritten || self.last == Last::DatabaseWritten {

@@ -26,15 +26,28 @@ export const isBelow = (path: string, directory: string): boolean => path.starts
 /** The nearest comes first. */
 export const pathsAbove = (path: string): string[] => Array.from(path.matchAll(/\//g), ({ index }) => path.slice(0, index)).reverse();
 
-/** Segments that name a part of a stream get a tilde. */
+const ENCODED = "~encoded";
+
+/** Segments that name a part of a stream get a tilde. One with a control character is percent-encoded. */
+function escapeSegment(segment: string): string {
+  if (/\p{Cc}/u.test(segment)) return segment.replace(/[\p{Cc}%]/gu, encodeURIComponent) + ENCODED;
+  return segment.replace(/^(snapshot|retention|incarnation)~*$/, "$&~");
+}
+
+function unescapeSegment(segment: string): string {
+  const decode = (text: string): string => text.replace(/%[0-7][0-9A-F]|%C2%[89][0-9A-F]/g, decodeURIComponent);
+  const original = segment.endsWith(ENCODED) ? decode(segment.slice(0, -ENCODED.length)) : segment.slice(0, -1);
+  return escapeSegment(original) === segment ? original : segment;
+}
+
 export function memberPath(directory: string, name: string): string {
   if (name === FILES) return directory;
   if (name === ".protect") return `${directory}/${ESCAPED_STARTS}`;
-  return [directory, ...name.split("/").map((segment) => segment.replace(/^(snapshot|retention|incarnation)~*$/, "$&~"))].join("/");
+  return [directory, ...name.split("/").map(escapeSegment)].join("/");
 }
 
 export function memberName(directory: string, path: string): string {
   const relative = path.slice(directory.length + 1);
   if (relative === ESCAPED_STARTS) return ".protect";
-  return relative.split("/").map((segment) => segment.replace(/^((snapshot|retention|incarnation)~*)~$/, "$1")).join("/");
+  return relative.split("/").map(unescapeSegment).join("/");
 }

@@ -320,6 +320,7 @@ fn database_that_is_named_like_a_journal_or_a_part_of_a_stream_is_protected() {
         "retention/a.db",
         "incarnation/1/snapshot",
         ".protect",
+        "typed\n/5%\t.db",
     ];
     for name in names {
         create(&site, &format!("data/{name}"));
@@ -328,7 +329,7 @@ fn database_that_is_named_like_a_journal_or_a_part_of_a_stream_is_protected() {
     prepare(&site, "started/", &[]).ok();
     highwater(["db", "restore", &site.url, &format!("{}/", text(&site.path("restored")))]).ok();
     for directory in ["started", "restored"] {
-        assert_eq!(names.map(|name| rows(&site, &format!("{directory}/{name}"))), ["1"; 7]);
+        assert_eq!(names.map(|name| rows(&site, &format!("{directory}/{name}"))), ["1"; 8]);
     }
 }
 

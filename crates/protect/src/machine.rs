@@ -18,6 +18,8 @@ use std::path::PathBuf;
 /// How often a directory is examined if no response asks for it. A program also has this long to finish deleting a
 /// database.
 pub(crate) const TICK_MS: u64 = 250;
+/// How long a program has to close the last database of its directory after deleting it.
+const LAST_CLOSE_MS: u64 = 1_000;
 /// How often paths are examined whose changes cause no event.
 const RECHECK_MS: u64 = 5_000;
 /// Each of 1,000 sleeping databases is checked about once a minute.
@@ -268,7 +270,6 @@ impl<H: Clone> Machine<H> {
             Input::Settled(purpose) => self.settle(now_ms, purpose),
             Input::Removed(file) => self.remove(&file),
             Input::Lingers(file) => {
-                self.stopped.remove(&file);
                 self.lingering.insert(file);
                 Vec::new()
             }
@@ -330,7 +331,8 @@ impl<H: Clone> Machine<H> {
             }
         }
         // No event shows the close of a database that was deleted while it was open.
-        let has_stopped = !std::mem::take(&mut self.lingering).is_empty() || !self.stopped.is_empty();
+        let has_stopped = !self.lingering.is_empty() || !self.stopped.is_empty();
+        self.lingering.clear();
         let may_have_closed = has_stopped || matches!(purpose, Purpose::Retry { .. } | Purpose::Close);
         // Before the starts, because a capture folder may have moved with its database.
         if changes.has_removal || may_have_closed || !changes.created.is_empty() {
@@ -383,7 +385,15 @@ impl<H: Clone> Machine<H> {
     }
 
     fn tick(&mut self, now_ms: u64) -> Vec<Output<H>> {
-        if let Some(stop) = self.stopped.values().find(|stop| now_ms >= stop.at_ms + TICK_MS) {
+        // The loss of every database is more likely an accident, and a start restores them.
+        let has_other_members = self.lingering.len() < self.members.len();
+        for (file, stop) in &mut self.stopped {
+            if has_other_members && self.lingering.contains(file) {
+                stop.at_ms = now_ms;
+            }
+        }
+        let grace_ms = |file| if self.lingering.contains(file) { LAST_CLOSE_MS } else { TICK_MS };
+        if let Some((_, stop)) = self.stopped.iter().find(|(file, stop)| now_ms >= stop.at_ms + grace_ms(*file)) {
             if active(Bug::ProtectForgetsWhyItStopped) {
                 return vec![Output::StopProgram];
             }

@@ -98,7 +98,7 @@ pub(crate) struct Database {
 impl Database {
     /// Why its capture cannot continue.
     pub fn stop_reason(&self) -> Option<Error> {
-        if self.has_stopped.load(Ordering::SeqCst) && !self.capture.lingers() {
+        if self.has_stopped.load(Ordering::SeqCst) {
             return self.capture.health().cause.map(Error::Capture);
         }
         self.refusal()

@@ -100,7 +100,7 @@ impl Bypass {
         let (view, databases) = (self.captures.view(), self.captures.list());
         if view.failure.is_some() || view.has_ended || databases.iter().any(|it| it.capture.has_lost_stream()) {
             Standing::Ended
-        } else if databases.iter().any(|database| database.stop_reason().is_some() && !database.is_departing()) {
+        } else if databases.iter().any(|it| it.stop_reason().is_some() && !it.is_departing() && !it.capture.lingers()) {
             Standing::InDoubt
         } else {
             Standing::Running

@@ -72,14 +72,14 @@ impl Launcher {
         if !has_successor && !capture.has_left() {
             return false;
         }
-        if capture.lingers() {
+        if capture.lingers() && !capture.is_closed() {
             return false;
         }
         if !self.is_in_batch() {
             std::thread::sleep(REMOVAL_PAUSE);
         }
-        // Any connection is then to the new database.
-        if has_successor {
+        // Any connection is then to the new database. Its logs may have followed it only during the pause.
+        if has_successor || capture.hand_over_after_move(is_covered) {
             return true;
         }
         let started = Instant::now();

@@ -299,7 +299,8 @@ impl World {
             let stop = member.handle.borrow().stop.clone();
             if self.driver.host.lingers(&member.handle) {
                 self.driver.host.trace.push("linger");
-            } else if let Some(error) = stop {
+            }
+            if let Some(error) = stop {
                 self.driver.step(self.now_ms, Input::Stopped(member, error));
             } else if self.chance(40) {
                 self.driver.step(self.now_ms, Input::Idle(member.file));

@@ -14,11 +14,10 @@ use std::time::Duration;
 const DELETION_GAP: Duration = Duration::from_millis(100);
 
 impl Capture {
-    /// Whether the file was deleted or moved out of its directory while it was open, and the mirror has all its commits.
+    /// Whether the file was deleted or moved out of its directory, and the mirror has all its commits.
     #[must_use]
     pub fn lingers(&self) -> bool {
-        let has_all_commits = self.has_all_commits_of_deleted(&lock(&self.shared.queue));
-        has_all_commits && !self.is_closed()
+        self.has_all_commits_of_deleted(&lock(&self.shared.queue))
     }
 
     fn has_all_commits_of_deleted(&self, queue: &Queue) -> bool {

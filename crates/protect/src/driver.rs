@@ -30,6 +30,14 @@ pub(crate) trait Host {
     fn remove_if_deleted(&mut self, member: &Self::Handle) -> bool;
     /// Whether its file was deleted while it was open, and has had no commit that its capture lacks.
     fn lingers(&self, member: &Self::Handle) -> bool;
+    /// Fails if a removed member that is still open has had a commit.
+    fn check_replaced(&mut self) -> Result<()> {
+        Ok(())
+    }
+    /// Whether there is such a member, whose commits cause no event.
+    fn has_replaced(&self) -> bool {
+        false
+    }
     /// Completes that end, unless it is still sending. Returns whether it is complete.
     fn conclude(&mut self, member: &Self::Handle) -> bool;
     /// Whether even an empty file under the name of this removed member continues its stream.
@@ -55,6 +63,7 @@ impl<F: Files, H: Host> Driver<F, H> {
     /// Whether a round would be released without a wait.
     pub fn has_nothing_pending(&self) -> bool {
         self.machine.may_release_at_once()
+            && !self.host.has_replaced()
             && self.tree.as_ref().is_none_or(Tree::is_unchanged)
             && self.machine.awake().all(|member| self.host.has_nothing_pending(&member.handle))
     }
@@ -93,6 +102,7 @@ impl<F: Files, H: Host> Driver<F, H> {
             }
             (Output::Decide(_), _) | (_, None) => unreachable!("only a directory's members change"),
             (Output::Examine { purpose, rechecks }, Some(tree)) => {
+                host.check_replaced()?;
                 let mut changes = tree.changes(machine.members())?;
                 if rechecks {
                     changes.created.extend(tree.recheck(machine.members())?);

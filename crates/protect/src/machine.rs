@@ -91,7 +91,7 @@ pub(crate) enum Input<H> {
     Examined(Purpose, Changes),
     Settled(Purpose),
     Removed(PathBuf),
-    /// Its database was deleted while it was open, and has had no commit since. It is removed once it is closed.
+    /// Its database has left its name while it was open, and has had no commit since. It is removed once it is closed.
     Lingers(PathBuf),
     /// The end of the member with this ID is complete.
     Concluded(u64),

@@ -19,7 +19,7 @@ use crate::tree::files::OsFiles;
 use crate::words::warn_of_default_window;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Capture, Condition, Event, FileGuard, Options, ReplacementGuard, Setup, StreamEnd, is_interference,
+    Capture, Condition, Event, FileGuard, Options, ReplacedFile, ReplacementGuard, Setup, StreamEnd, is_interference,
 };
 use highwater_sqlite::engine::Layout;
 use leaving::Left;
@@ -203,6 +203,8 @@ pub(crate) struct Launcher {
     /// When the last removal ended.
     pub paused_at: Option<Instant>,
     pub leftovers: Leftovers,
+    /// Until they are closed.
+    pub replaced: Vec<ReplacedFile>,
 }
 
 /// A [`Database`] whose capture has yet to start.
@@ -350,6 +352,15 @@ impl Host for Launcher {
         database.capture.lingers()
     }
 
+    fn check_replaced(&mut self) -> Result<()> {
+        for file in std::mem::take(&mut self.replaced) {
+            // First, so that a commit just before the close is seen.
+            let is_open = file.is_open();
+            self.replaced.extend(Some(file.require_unchanged()?).filter(|_| is_open));
+        }
+        Ok(())
+    }
+
     fn conclude(&mut self, database: &Arc<Database>) -> bool {
         self.conclude_within(database, Duration::ZERO)
     }
@@ -361,6 +372,10 @@ impl Host for Launcher {
 
     fn has_nothing_pending(&self, database: &Arc<Database>) -> bool {
         database.capture.has_nothing_pending()
+    }
+
+    fn has_replaced(&self) -> bool {
+        !self.replaced.is_empty()
     }
 
     fn stop_program(&mut self) {

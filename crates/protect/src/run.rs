@@ -88,6 +88,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         is_stopping: false,
         deferred: BTreeSet::new(),
         paused_at: None,
+        replaced: Vec::new(),
         leftovers: Default::default(),
         directory: checked.directory.clone(),
         registry: Arc::default(),

@@ -64,7 +64,7 @@ pub fn of_published(read: &StatusRead) -> serde_json::Result<Option<String>> {
 /// A restore would bring such a database back, because its deletion may yet turn out to be a mistake.
 pub(crate) fn of_lingering(file: &Path) -> Condition {
     let text = format!(
-        "{} was deleted or moved away while it was open. That takes effect once the program closes it, and a commit to \
+        "{} was deleted or renamed while it was open. That takes effect once the program closes it, and a commit to \
          it stops the program. If it was a mistake, start again, which restores it",
         file.display()
     );

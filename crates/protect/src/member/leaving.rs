@@ -61,7 +61,7 @@ impl Launcher {
     }
 
     /// Whether its capture can end while the program goes on.
-    pub(super) fn await_removal(&self, database: &Database) -> bool {
+    pub(super) fn await_removal(&mut self, database: &Database) -> bool {
         let capture = &database.capture;
         // What replaces a database that was lost while open must not replace its stream's too.
         if self.is_stopping || !database.name.is_in_directory() {
@@ -86,7 +86,17 @@ impl Launcher {
         while !capture.is_closed() && !capture.lingers() && started.elapsed() < CLOSE_TIMEOUT {
             std::thread::sleep(REMOVAL_PAUSE);
         }
-        capture.is_closed()
+        capture.is_closed() || self.accept_replacement(database)
+    }
+
+    /// Lets a new file take the name of a database that is still open. Returns whether it may.
+    fn accept_replacement(&mut self, database: &Database) -> bool {
+        // The loss of every database is more likely an accident, after which the program has created empty ones.
+        let members = self.registry.databases.locked().clone();
+        let has_others = members.iter().any(|member| !member.capture.has_left());
+        let Some(replaced) = database.capture.as_replaced().filter(|_| has_others) else { return false };
+        self.replaced.push(replaced);
+        true
     }
 
     /// Frees its name, and has its last commits sent.

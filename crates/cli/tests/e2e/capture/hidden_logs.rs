@@ -72,3 +72,19 @@ fn connection_that_cannot_have_hidden_commits_holds_no_response() {
         confirm(&gated);
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn snapshot_by_hard_links_inside_the_directory_holds_no_response() {
+    let place = linked();
+    let gated = place.gated("URL data/");
+    let open = Connection::open(place.path(FILE)).unwrap();
+    open.execute_batch(&insert(2)).unwrap();
+    fs::hard_link(place.path(FILE), place.path("data/snapshot.db")).unwrap();
+    for row in [3, 4] {
+        confirm(&gated);
+        open.execute_batch(&format!("PRAGMA wal_checkpoint(TRUNCATE); {}", insert(row))).unwrap();
+    }
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "1,2,3,4");
+}

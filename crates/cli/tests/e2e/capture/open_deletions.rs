@@ -13,7 +13,7 @@ use std::io::Write as _;
 
 const MAIN: &str = "data/main.db";
 const TENANT: &str = "data/tenant/a.db";
-const WARNING: &str = "was deleted or moved away while it was open";
+const WARNING: &str = "was deleted or renamed while it was open";
 
 fn with_open_tenant(flags: &str, mode: &str) -> (Place, Gated, Connection) {
     let place = Place::new(Kind::Folder);
@@ -35,10 +35,11 @@ fn delete_files(place: &Place, suffixes: &[&str]) {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn program_goes_on_while_it_commits_nothing_to_the_deleted_database() {
-    let deletions: [(&str, &str, fn(&Place)); 4] = [
+    let deletions: [(&str, &str, fn(&Place)); 5] = [
         ("", "WAL", |place| delete_files(place, &["-wal", "-shm", ""])),
         ("--files", "WAL", |place| fs::remove_dir_all(place.path("data/tenant")).unwrap()),
         ("", "WAL", |place| fs::rename(place.path("data/tenant"), place.path("trash")).unwrap()),
+        ("", "WAL", |place| fs::rename(place.path(TENANT), place.path("data/without-wal.db")).unwrap()),
         ("--files", "DELETE", |place| delete_files(place, &[""])),
     ];
     for (flags, mode, delete) in deletions {
@@ -77,5 +78,24 @@ fn later_commit_stops_the_program_and_a_start_restores_the_database() {
         gated.capture.ends(1, "file_replaced");
         drop(open);
         assert_eq!(place.sql(&format!("URL data/ {flags}"), TENANT, super::site::ROWS).ok(), "1,2\n");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_can_take_the_name_while_the_old_connection_is_idle() {
+    for flags in ["", "--files"] {
+        let (place, gated, open) = with_open_tenant(flags, "WAL");
+        delete_files(&place, &["", "-wal", "-shm"]);
+        create(&place, TENANT, 7);
+        confirm(&gated);
+        assert_eq!(place.restored("URL/tenant/a.db"), "7");
+        let (client, mut response) = gated.connection();
+        open.execute_batch(&insert(3)).unwrap();
+        drop(response.write_all(b"saved\n"));
+        assert_ne!(line(&client), Ok("saved\n".to_owned()));
+        gated.capture.ends(1, "has committed to the deleted file");
+        drop(open);
+        assert_eq!(place.sql(&format!("URL data/ {flags}"), TENANT, super::site::ROWS).ok(), "7\n");
     }
 }

@@ -62,6 +62,7 @@ pub use offline::{
 pub use options::{CaptureError, Event, Options, Retention};
 pub use pending::PendingStart;
 pub use run::handle::{Capture, Finished, Sidecar};
+pub use run::lingering::ReplacedFile;
 pub use run::worker::full_comparisons;
 pub use setup::{ClaimGuard, FileGuard, ReplacementGuard, Setup, Usage};
 pub use source::read_published;

@@ -11,6 +11,7 @@ use std::ffi::OsStr;
 use std::fs::Metadata;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -110,6 +111,14 @@ impl Files for OsFiles {
 
     fn has_copier(&self, writer_version: u32) -> bool {
         processes::has_copier(&self.database, writer_version)
+    }
+
+    fn has_other_capture(&self) -> bool {
+        #[cfg(target_os = "linux")]
+        if let Some(subscription) = &self.subscription {
+            return subscription.has_other_name();
+        }
+        self.database.metadata().is_ok_and(|file| file.nlink() > 1)
     }
 
     fn dot_lock(&self) -> Option<Identity> {

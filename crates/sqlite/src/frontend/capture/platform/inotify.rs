@@ -5,6 +5,7 @@
 
 use super::catcher::Catcher;
 use super::interface::{Event, Part, Signal};
+use super::os::Identity;
 use super::read_only::open_part;
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
@@ -47,6 +48,8 @@ struct Table {
 
 struct Subscriber {
     database: PathBuf,
+    /// The file that had this name at the start.
+    file: Option<Identity>,
     catcher: Catcher,
     signal: Arc<Signal>,
 }
@@ -67,6 +70,7 @@ impl Subscription {
         let names = WatchFlags::CREATE | WatchFlags::DELETE | WatchFlags::MOVE | WatchFlags::MOVE_SELF;
         let writes = WatchFlags::MODIFY | WatchFlags::CLOSE_WRITE | WatchFlags::EXCL_UNLINK;
         let is_mounted_alone = mount_of(database) != mount_of(directory);
+        let file = Identity::at(database);
         let mut table = lock(&hub.table);
         let watch = inotify::add_watch(&hub.events, directory, names | writes | WatchFlags::MASK_ADD).ok()?;
         let creation_watch = inotify::add_watch(&hub.creations, directory, WatchFlags::CREATE).ok()?;
@@ -80,7 +84,9 @@ impl Subscription {
         for (watch, name) in entries.clone() {
             table.names.entry(watch).or_default().entry(name).or_default().push(id);
         }
-        table.subscribers.insert(id, Subscriber { database: database.to_owned(), catcher: Catcher::default(), signal });
+        table
+            .subscribers
+            .insert(id, Subscriber { database: database.to_owned(), file, catcher: Catcher::default(), signal });
         Some(Self { hub, id, entries, creation_watch })
     }
 
@@ -94,6 +100,12 @@ impl Subscription {
                 return Ok(subscriber.catcher.take());
             }
         }
+    }
+
+    pub fn has_other_name(&self) -> bool {
+        let subscribers = &lock(&self.hub.table).subscribers;
+        let own = &subscribers[&self.id];
+        subscribers.values().any(|other| other.file == own.file && other.database != own.database)
     }
 
     pub fn lose_events(&self) {

@@ -105,6 +105,8 @@ pub(crate) trait Files: Send + Sync {
     fn has_unlocked_user(&self) -> bool;
     /// Whether a process is known to write the database as this version of SQLite would not. This is slow.
     fn has_copier(&self, writer_version: u32) -> bool;
+    /// Whether this process also follows the file under another name, or cannot tell.
+    fn has_other_capture(&self) -> bool;
     /// The directory `FILE.lock`, which is the lock of the VFS `unix-dotfile` and of WebAssembly drivers.
     fn dot_lock(&self) -> Option<Identity>;
     /// No later write gives a file an earlier time than this.

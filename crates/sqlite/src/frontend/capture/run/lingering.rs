@@ -1,44 +1,83 @@
-//! A database of a directory *lingers* while a connection has it open after its deletion, and commits nothing to it.
+//! A database of a directory *lingers* while a connection has it open after it has left its name, and commits nothing.
 //!
 //! A program often deletes a tenant and closes a cached connection later. But the deletion may also be an operator's
-//! mistake, which the next commit shows. So the capture neither stops the program nor leaves until one of the two happens.
+//! mistake, which the next commit shows. So the capture neither stops the program nor leaves until one of the two happens,
+//! or until a new file takes the name.
 
 use super::handle::Capture;
 use super::queue::Queue;
+use crate::frontend::capture::context::{CaptureError, Result};
 use crate::frontend::capture::decide::hold::Progress;
-use crate::frontend::capture::source::Ending;
+use crate::frontend::capture::platform::Handle;
+use crate::frontend::capture::platform::os::{Access, EXCLUSIVE, Identity};
+use crate::frontend::capture::source::{Ending, Mark};
 use crate::sys::guard::lock;
+use highwater_client::code::Code;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// A program that deletes a folder may take this long from a `-wal` to its database.
 const DELETION_GAP: Duration = Duration::from_millis(100);
 
-impl Capture {
-    /// Whether the file was deleted or moved out of its directory, and the mirror has all its commits.
+/// A database whose name a new file has taken while it was open. No response may pass a commit to it.
+pub struct ReplacedFile {
+    file: Arc<dyn Handle>,
+    mark: Mark,
+    error: CaptureError,
+}
+
+impl ReplacedFile {
+    /// Whether a connection could still commit to it.
     #[must_use]
-    pub fn lingers(&self) -> bool {
-        self.has_all_commits_of_deleted(&lock(&self.shared.queue))
+    pub fn is_open(&self) -> bool {
+        self.file.has_writer() || self.file.other_lock(EXCLUSIVE).is_ok_and(|lock| lock != Access::Unlocked)
     }
 
-    fn has_all_commits_of_deleted(&self, queue: &Queue) -> bool {
-        let (Some(root), Some(source), Some((mark, ticket))) = (self.context.root(), &queue.source, &queue.last_seen)
+    /// # Errors
+    /// It may have had a commit, which no stream has.
+    pub fn require_unchanged(self) -> Result<Self> {
+        if self.mark.is_last(&*self.file).unwrap_or(false) { Ok(self) } else { Err(self.error) }
+    }
+}
+
+impl Capture {
+    /// Whether its name is vacant, and the mirror has every commit of the file that has left.
+    #[must_use]
+    pub fn lingers(&self) -> bool {
+        self.has_every_commit(&lock(&self.shared.queue)) && self.is_missing()
+    }
+
+    /// For a deleted database that would linger if no other file had taken its name. `None` if the new file would get the
+    /// old one's `-wal` or `-shm`.
+    #[must_use]
+    pub fn as_replaced(&self) -> Option<ReplacedFile> {
+        let queue = lock(&self.shared.queue);
+        let (file, (mark, _)) = (queue.source.as_ref()?.database.clone(), queue.last_seen.clone()?);
+        let index_in_place = Identity::at(&self.context.source.sidecar("-shm"));
+        let has_left_logs = matches!(&mark, Mark::Commits(shm, _) if index_in_place == Some(shm.id()));
+        if !file.is_deleted() || has_left_logs || !self.has_every_commit(&queue) || self.is_missing() {
+            return None;
+        }
+        let text = "was replaced while it was open, and a connection has committed to the deleted file. Close every \
+            connection to a database before you replace it";
+        Some(ReplacedFile { file, mark, error: self.context.error(Code::FileReplaced, text) })
+    }
+
+    fn has_every_commit(&self, queue: &Queue) -> bool {
+        let (Some(_), Some(source), Some((mark, ticket))) = (self.context.root(), &queue.source, &queue.last_seen)
         else {
             return false;
         };
         let has_left = matches!(source.reader().state.ending(), Some(Ending::Left { .. }));
-        // Under another name in the directory, it would be captured without the `-wal` that its connection uses.
-        let is_gone = || source.database.is_deleted() || source.database.path().is_some_and(|it| !it.starts_with(root));
         has_left
             && *ticket <= queue.machine.progress().logged_ticket
-            && self.is_missing()
-            && is_gone()
             && mark.is_last(&*source.database).unwrap_or(false)
     }
 
     /// The machine's progress. It logs no ticket after a deletion, but none can stand for a further commit then.
     pub(super) fn local_progress(&self, queue: &Queue) -> Progress {
         let progress = queue.machine.progress();
-        if progress.is_stopped && self.has_all_commits_of_deleted(queue) {
+        if progress.is_stopped && self.has_every_commit(queue) && self.is_missing() {
             return Progress { logged_ticket: u64::MAX, is_stopped: false, ..progress };
         }
         progress

@@ -5,7 +5,7 @@ mod finishing;
 pub(super) mod follower;
 pub(super) mod handle;
 mod leaving;
-mod lingering;
+pub(super) mod lingering;
 pub(super) mod monitor;
 pub(super) mod open_gate;
 pub(super) mod queue;

@@ -42,7 +42,7 @@ impl Reader {
         Ok(self.may_have_log_elsewhere() || (self.has_unused_log()? && self.database.has_writer()))
     }
 
-    /// Whether the file is in WAL mode, and no process uses a log beside it.
+    /// Whether the file is in WAL mode, and no process uses a log that is captured.
     fn has_unused_log(&self) -> io::Result<bool> {
         if self.journal.is_some() {
             return Ok(false);
@@ -56,6 +56,7 @@ impl Reader {
         // The mode of the last comparison would miss a switch.
         let mut header = [0; HEADER_BYTES];
         self.database.read_at(&mut header, 0)?;
-        Ok(is_in_wal_mode(&header))
+        // After `cp -al`, the capture of the name that the program opens has that log.
+        Ok(is_in_wal_mode(&header) && !self.files.has_other_capture())
     }
 }

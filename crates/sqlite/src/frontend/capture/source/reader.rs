@@ -64,7 +64,7 @@ pub(super) struct Unsynced {
 }
 
 pub(crate) struct Reader {
-    files: Arc<dyn Files>,
+    pub(super) files: Arc<dyn Files>,
     pub(super) database: Arc<dyn Handle>,
     pub state: State,
     /// What comparisons have taken from the state, and have not logged yet.
@@ -188,7 +188,7 @@ impl Reader {
 
     fn check_files_and_absorb(&mut self) -> io::Result<()> {
         // Before the stamp, which then shows the checkpoint of a hidden log whose connection has closed.
-        self.connections = self.find_connections()?;
+        let connections = self.find_connections()?;
         let clock = self.files.file_clock();
         let stamp = self.stamp()?;
         let is_settled = stamp.version.is_some_and(|version| version.is_settled(clock));
@@ -209,6 +209,7 @@ impl Reader {
             self.note_hidden_write();
         }
         self.baseline = Some(baseline);
+        self.connections = connections;
         if self.quiet_stamp.is_none() {
             self.quiet_stamp = Some(self.stamp()?);
         }
@@ -436,6 +437,10 @@ impl Reader {
     fn note_write(&mut self) {
         self.quiet_stamp = None;
         self.has_seen_write = true;
+        // It may be a checkpoint of that log, and so is no copy over the file.
+        if self.connections == Connections::WithoutLog {
+            return self.note_hidden_write();
+        }
         let is_covered = self.assign_write();
         if !is_covered {
             if self.stray_writer == StrayWriter::None {

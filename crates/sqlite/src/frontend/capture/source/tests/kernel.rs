@@ -285,6 +285,10 @@ impl Files for Kernel {
         false
     }
 
+    fn has_other_capture(&self) -> bool {
+        false
+    }
+
     fn dot_lock(&self) -> Option<Identity> {
         call(&self.world, "dot_lock").disk.dot_lock
     }

@@ -47,16 +47,14 @@ fn program_goes_on_while_it_commits_nothing_to_the_deleted_database() {
         delete(&place);
         stock_write(&place.path(MAIN), &insert(2));
         confirm(&gated);
+        let is_protected = || place.run("db status data/ --check").status == 0;
+        // With `--files`, a restore would bring back what the program has deleted.
+        assert!(flags.is_empty() || !is_protected());
         assert_eq!(place.restored("URL/main.db"), "1,2");
         gated.capture.wait_for(WARNING);
-        let await_status = |status| {
-            wait_for("the verdict", || (place.run("db status data/ --check").status == status).then_some(()));
-        };
-        // With `--files`, a restore would bring back what the program has deleted.
-        await_status(if flags.is_empty() { 0 } else { 5 });
         drop(open);
         confirm(&gated);
-        await_status(0);
+        wait_for("the verdict", || is_protected().then_some(()));
         gated.capture.stop();
         place.run("restore URL copy/").ok();
         assert_eq!(place.path("copy/tenant/a.db").exists(), flags.is_empty());

@@ -135,7 +135,11 @@ impl Running {
     }
 
     pub fn show_postponed(&self, condition: Option<Condition>) {
-        *self.shared.postponed.locked() = condition;
+        let earlier = std::mem::replace(&mut *self.shared.postponed.locked(), condition.clone());
+        // The verdict changes before a response passes a deletion that is not stored.
+        if condition.is_some() && earlier != condition && self.shared.is_in_place() {
+            self.shared.publish();
+        }
     }
 
     /// Must precede a response that does not wait for the store.

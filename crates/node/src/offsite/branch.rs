@@ -26,7 +26,7 @@ fn run_ends(points: &[Point]) -> impl Iterator<Item = Vec<Point>> {
 fn is_beside_later_run(end: &Point, ends: &[Point]) -> bool {
     let later = &ends[ends.partition_point(|other| other.run <= end.run)..];
     // A single server has one clock, so its last upload cannot be from after its next start.
-    let is_single = end.record.is_some_and(|record| !record.is_cluster);
+    let is_single = end.is_of_single_server();
     let mut unaware = later.iter().take_while(|other| other.run.after < end.number);
     unaware.any(|other| !end.precedes(&other.run) || (is_single && end.overlaps(&other.run)))
 }
@@ -72,8 +72,7 @@ pub(super) fn tips_and_rollbacks(points: &[Point]) -> Vec<Point> {
     let heads = line::heads(points);
     let mut found = tips(points);
     for point in points.iter().filter(|point| point.kind == Kind::Kept && !heads.contains(point)) {
-        let is_single = point.record.is_some_and(|record| !record.is_cluster);
-        if is_single && found.iter().all(|tip| tip.run != point.run) {
+        if point.is_of_single_server() && found.iter().all(|tip| tip.run != point.run) {
             found.push(*point);
         }
     }

@@ -75,7 +75,7 @@ pub(super) fn settle(
     heads.retain(|head| head.run.history == history);
     heads.sort_by_key(|head| (head.line_ended_at.is_none(), !head.is_second(), head.order()));
     let home = find_home(bucket, listing, &heads, source)?;
-    let is_new_directory = home.map_or(Ok(false), |home| is_of_other_directory(bucket, listing, &home, source))?;
+    let is_new_directory = home.is_some_and(|home| is_of_other_directory(listing, &home, source));
     // A partition that stays down must not stop the backup of the others.
     let unless_overdue = |found| match found {
         Err(Error::Partition { .. }) if occasion != Occasion::Term => Ok(None),
@@ -102,7 +102,7 @@ pub(super) fn settle(
         return if is_barred { Err(Error::CopiedCluster(bucket.url())) } else { Ok(Start::continuing(head)) };
     }
     // A single server may have become a cluster in the same deploy.
-    let is_on_new_host = home.is_none() && (is_single || is_of_single_server(bucket, &newest)?);
+    let is_on_new_host = home.is_none() && (is_single || newest.is_of_single_server());
     let left_out =
         if is_on_new_host || is_new_directory { find_left_out_line(bucket, listing, &heads, source) } else { Ok(None) };
     // A partition that is down can hide that a takeover replaced this disk, which then must not pass for a rollback.
@@ -152,7 +152,7 @@ pub(super) fn settle(
     }
     if let Some(home) = home
         && let Some(successor) = find_successor(listing, &heads, &home)
-        && (is_single || is_of_single_server(bucket, &successor)?)
+        && (is_single || successor.is_of_single_server())
     {
         // The successor may have been a copy. Its line stays live, so both servers and each restore report the other.
         return record_move(bucket, listing, &heads, None, vec![home], source);
@@ -197,9 +197,7 @@ fn find_line_of_replaced_clone(
         return Ok(None);
     }
     for head in heads.iter().rev().filter(|head| head.is_left_out_by(&owner)) {
-        if find_last_in_place(bucket, &[*head], source)?.is_none()
-            || is_of_other_directory(bucket, listing, head, source)?
-        {
+        if find_last_in_place(bucket, &[*head], source)?.is_none() || is_of_other_directory(listing, head, source) {
             continue;
         }
         for tip in tips.iter().filter(|tip| tip.is_in_line_of(&head.run) && tip.run != head.run).chain([head]) {
@@ -440,23 +438,14 @@ pub(super) fn single_path(source: &dyn Source) -> Option<u64> {
     host.split_once(':').map(|(_, path)| hash(path))
 }
 
-/// Whether a single server began this point's line, and no cluster has continued it.
-fn is_of_single_server(bucket: &Bucket, point: &Point) -> Result<bool, Error> {
-    Ok(point.record.is_some_and(|record| record.host.is_some())
-        && bucket.list(&addresses_folder(point.writer()))?.is_empty())
-}
-
 /// Whether this point's line is recorded as that of a single server with another data directory.
-fn is_of_other_directory(
-    bucket: &Bucket,
-    listing: &Listing,
-    point: &Point,
-    source: &dyn Source,
-) -> Result<bool, Error> {
+fn is_of_other_directory(listing: &Listing, point: &Point, source: &dyn Source) -> bool {
     let writer = point.writer();
     let is_other = listing.has_directory_of(writer)
         && source.directory().is_some_and(|directory| !listing.is_written_from(writer, directory));
-    Ok(is_other && (single_host(source).is_some() || is_of_single_server(bucket, point)?))
+    // The other members of a cluster have directories of their own, and an earlier release writes no cluster marker.
+    let is_on_its_host = point.record.and_then(|record| record.host) == source.host().map(|host| hash(&host));
+    is_other && (single_host(source).is_some() || (point.is_of_single_server() && is_on_its_host))
 }
 
 /// The head of the server's own line. For a data directory that is new on its host, it is that of the last owner there.
@@ -469,7 +458,7 @@ fn find_home(bucket: &Bucket, listing: &Listing, heads: &[Point], source: &dyn S
         ranked.sort_by_key(|head| !head.is_left_out_by(&owner));
     }
     let Some(last) = find_last_in_place(bucket, &ranked, source)? else { return Ok(None) };
-    if !is_of_other_directory(bucket, listing, &last, source)? {
+    if !is_of_other_directory(listing, &last, source) {
         return Ok(Some(last));
     }
     let directory = source.directory();

@@ -101,6 +101,11 @@ impl Point {
         self.record.is_some_and(|record| record.reason == Reason::Second)
     }
 
+    /// Whether the record of its line names a single server, which has not become a cluster since.
+    pub(super) fn is_of_single_server(&self) -> bool {
+        self.record.is_some_and(|record| !record.is_cluster)
+    }
+
     /// Whether a restore takes it only with `--point`, while `owner` names the owner.
     pub(super) fn is_left_out_by(&self, owner: &Record) -> bool {
         self.is_second() || self.record.is_some_and(|record| owner.overrules(&record))

@@ -1,7 +1,7 @@
 //! A single server or its copy becomes a cluster.
 
 use super::{assert_restores_beside, deploy, restore, wait_until_shared, with_complete_copy, with_older_copy};
-use crate::fixture::{Server, folder, highwater, text, wait_for};
+use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::offsite::{Bucket, append_and_wait, status};
 use crate::operations::{cluster, peer};
 use crate::pds::base;
@@ -51,6 +51,31 @@ fn older_copy_uploads_nothing_as_a_cluster_once_the_original_is_one() {
     declare_cluster(&mut staging);
     staging.restart();
     wait_for("the report", || status(&base(&staging)).to_string().contains("taken for a copy").then_some(()));
+    let (output, notes) = restore(&bucket);
+    assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real too", false), "{}", output.stderr);
+}
+
+/// A release without records writes no marker when a single server becomes a cluster.
+#[test]
+fn cluster_that_grew_during_a_downgrade_continues_its_line_from_any_member() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&server), "old ");
+    server.terminate();
+    declare_cluster(&mut server);
+    server.restart();
+    append_and_wait(&base(&server), "real");
+    server.terminate();
+    let mut paths = fs::read_dir(bucket.folder.join("points")).expect("listed").map(|it| it.expect("listed").path());
+    fs::remove_file(paths.find(|path| text(path).ends_with("-cluster")).expect("a marker")).expect("removed");
+
+    // Like another member, this has a known address, and a host and a directory of its own.
+    let member = folder.path().join("member");
+    copy_folder(&server.data, &member);
+    server.data = member;
+    deploy(&mut server);
+    append_and_wait(&base(&server), " too");
     let (output, notes) = restore(&bucket);
     assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real too", false), "{}", output.stderr);
 }

@@ -69,10 +69,7 @@ impl Launcher {
         }
         let is_covered = |file: &Path| self.directory.as_ref().is_some_and(|directory| directory.covers(file));
         let has_successor = capture.hand_over_after_move(is_covered) || capture.await_overwriting();
-        if !has_successor && !capture.has_left() {
-            return false;
-        }
-        if capture.lingers() && !capture.is_closed() {
+        if !has_successor && (!capture.has_left() || (capture.lingers() && !capture.is_closed())) {
             return false;
         }
         if !self.is_in_batch() {

@@ -29,6 +29,7 @@ mod moved_folders;
 #[cfg(target_os = "linux")]
 mod moves;
 mod open_deletions;
+mod open_renames;
 mod outages;
 #[cfg(target_os = "linux")]
 mod pauses;

@@ -65,30 +65,6 @@ fn folder_of_an_open_database_can_be_renamed_only_within_what_is_protected() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn open_database_can_be_renamed_with_its_logs() {
-    for (flags, suffixes) in [("", ["", "-wal", "-shm"]), ("--files", ["-shm", "-wal", ""])] {
-        let place = Place::new(Kind::Folder);
-        create(&place, FILE, 1);
-        let gated = place.gated(&format!("URL data/ {flags}"));
-        let open = Connection::open(place.path(FILE)).unwrap();
-        open.execute_batch(&format!("{WAL_MODE}; {}", insert(2))).unwrap();
-        confirm(&gated);
-        for suffix in suffixes {
-            fs::rename(place.path(&format!("{FILE}{suffix}")), place.path(&format!("data/b.db{suffix}"))).unwrap();
-        }
-        for row in [3, 4] {
-            open.execute_batch(&insert(row)).unwrap();
-            confirm(&gated);
-        }
-        drop(gated);
-        place.run("restore URL copy/").ok();
-        assert_eq!(stock(&place.path("copy/b.db"), ROWS), "1,2,3,4\n");
-        assert!(!place.path("copy/old/a.db").exists());
-    }
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn folder_can_be_copied_by_hard_links() {
     let place = Place::new(Kind::Folder);
     create(&place, FILE, 1);

@@ -92,7 +92,7 @@ fn new_database_can_take_the_name_while_the_old_connection_is_idle() {
         open.execute_batch(&insert(3)).unwrap();
         drop(response.write_all(b"saved\n"));
         assert_ne!(line(&client), Ok("saved\n".to_owned()));
-        gated.capture.ends(1, "has committed to the deleted file");
+        gated.capture.ends(1, "has committed to the old file");
         drop(open);
         assert_eq!(place.sql(&format!("URL data/ {flags}"), TENANT, super::site::ROWS).ok(), "7\n");
     }

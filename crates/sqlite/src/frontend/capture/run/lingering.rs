@@ -47,7 +47,7 @@ impl Capture {
         self.has_every_commit(&lock(&self.shared.queue)) && self.is_missing()
     }
 
-    /// For a deleted database that would linger if no other file had taken its name. `None` if the new file would get the
+    /// For a database that would linger if no other file had taken its name. `None` if the new file would get the
     /// old one's `-wal` or `-shm`.
     #[must_use]
     pub fn as_replaced(&self) -> Option<ReplacedFile> {
@@ -55,10 +55,10 @@ impl Capture {
         let (file, (mark, _)) = (queue.source.as_ref()?.database.clone(), queue.last_seen.clone()?);
         let index_in_place = Identity::at(&self.context.source.sidecar("-shm"));
         let has_left_logs = matches!(&mark, Mark::Commits(shm, _) if index_in_place == Some(shm.id()));
-        if !file.is_deleted() || has_left_logs || !self.has_every_commit(&queue) || self.is_missing() {
+        if has_left_logs || !self.has_every_commit(&queue) || self.is_missing() {
             return None;
         }
-        let text = "was replaced while it was open, and a connection has committed to the deleted file. Close every \
+        let text = "was replaced while it was open, and a connection has committed to the old file. Close every \
             connection to a database before you replace it";
         Some(ReplacedFile { file, mark, error: self.context.error(Code::FileReplaced, text) })
     }

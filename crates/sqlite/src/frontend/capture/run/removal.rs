@@ -5,8 +5,7 @@ use crate::formats::layout::Layout;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
-use crate::frontend::capture::source::{Ending, Mark};
-use crate::sys::guard::lock;
+use crate::frontend::capture::source::Ending;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -56,15 +55,20 @@ impl Capture {
         (has_ended || needs_mirror) && !self.has_moved()
     }
 
-    /// Ends the reading of a file that was renamed with its folder or its `-wal`, if another capture will follow its new
+    /// Ends the reading of a file that was renamed and has left no log behind, if another capture will follow its new
     /// path. Returns whether it did. That capture then sees the commits of connections that are still open.
     pub fn hand_over_after_move(&self, will_be_captured: impl FnOnce(&Path) -> bool) -> bool {
         let (source, old) = (self.shared.source(), &self.context.source.database);
+        if source.as_ref().is_some_and(|source| source.database.is_deleted()) {
+            return false;
+        }
         // A symbolic link may lead from the old name to the new one.
         let new = source.as_ref().and_then(|source| source.database.path()).or_else(|| old.canonicalize().ok());
         let Some(new) = new.filter(|new| new != old) else { return false };
         let is_same_folder = self.parent.is_some() && new.parent().and_then(Identity::at) == self.parent;
-        let has_logs = (is_same_folder && new.file_name() == old.file_name()) || self.has_own_logs_beside(&new);
+        let has_logs = (is_same_folder && new.file_name() == old.file_name())
+            || Layout::of(&new).sidecar("-wal").is_file()
+            || source.as_ref().is_some_and(|source| source.needs_no_log());
         let is_sound = matches!(self.ending(), None | Some(Ending::Left { .. }));
         if !has_logs || !is_sound || !will_be_captured(&new) {
             return false;
@@ -73,13 +77,6 @@ impl Capture {
             source.reader().state.end(Ending::Left { was_open: false });
         }
         true
-    }
-
-    /// Whether the wal-index that it has followed lies beside this path now, with a `-wal`.
-    fn has_own_logs_beside(&self, file: &Path) -> bool {
-        let Some((Mark::Commits(shm, _), _)) = &lock(&self.shared.queue).last_seen else { return false };
-        let layout = Layout::of(file);
-        Identity::at(&layout.sidecar("-shm")) == Some(shm.id()) && layout.sidecar("-wal").is_file()
     }
 
     /// Whether it has stopped because the program has changed its directory, or that is damaged.

@@ -24,7 +24,8 @@ pub(crate) enum Connections {
 impl Reader {
     pub(super) fn find_connections(&self) -> io::Result<Connections> {
         let lock = self.database.other_lock(EXCLUSIVE)?;
-        if lock == Access::Unlocked || !self.has_unused_log()? || self.database.is_open_for_writing() == Some(false) {
+        let may_write = || self.database.is_open_for_writing() != Some(false);
+        if lock == Access::Unlocked || !self.has_writer_without_log(may_write)? {
             return Ok(Connections::Visible { has_wal_mode: self.is_wal_mode && lock != Access::Exclusive });
         }
         let had_wal_mode =
@@ -39,11 +40,11 @@ impl Reader {
 
     /// Whether such a connection may exist, or may begin without another open. Neither causes a write that is seen.
     pub fn may_hide_commits(&self) -> io::Result<bool> {
-        Ok(self.may_have_log_elsewhere() || (self.has_unused_log()? && self.database.has_writer()))
+        Ok(self.may_have_log_elsewhere() || self.has_writer_without_log(|| self.database.has_writer())?)
     }
 
-    /// Whether the file is in WAL mode, and no process uses a log that is captured.
-    fn has_unused_log(&self) -> io::Result<bool> {
+    /// Whether the file is in WAL mode and has a writer, although no process uses a log that is captured.
+    fn has_writer_without_log(&self, has_writer: impl FnOnce() -> bool) -> io::Result<bool> {
         if self.journal.is_some() {
             return Ok(false);
         }
@@ -57,6 +58,6 @@ impl Reader {
         let mut header = [0; HEADER_BYTES];
         self.database.read_at(&mut header, 0)?;
         // After `cp -al`, the capture of the name that the program opens has that log.
-        Ok(is_in_wal_mode(&header) && !self.files.has_other_capture())
+        Ok(is_in_wal_mode(&header) && has_writer() && !self.files.has_other_capture())
     }
 }

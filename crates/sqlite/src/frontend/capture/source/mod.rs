@@ -33,7 +33,7 @@ pub(super) use view::View;
 
 use super::platform::os::{Access, EXCLUSIVE, Identity};
 use super::platform::{Files, Handle, Part};
-use crate::formats::first_page::{change_counter, is_in_wal_mode};
+use crate::formats::first_page::{HEADER_BYTES, change_counter, is_in_wal_mode};
 use crate::sys::guard::lock;
 use reader::Reader;
 use state::State;
@@ -183,6 +183,14 @@ impl Source {
     /// An idle connection in rollback mode holds no lock.
     pub fn is_locked(&self) -> io::Result<bool> {
         Ok(self.database.other_lock(EXCLUSIVE)? != Access::Unlocked)
+    }
+
+    /// Whether the file is in rollback mode, and no transaction has written it.
+    pub fn needs_no_log(&self) -> bool {
+        let mut header = [0; HEADER_BYTES];
+        self.database.read_at(&mut header, 0).is_ok()
+            && !is_in_wal_mode(&header)
+            && self.database.other_lock(EXCLUSIVE).is_ok_and(|lock| lock != Access::Exclusive)
     }
 
     /// The wal-index as of the last poll, and its file.

@@ -1,5 +1,6 @@
 //! Databases of a directory that are deleted while a connection has them open.
 
+use super::closing::unseen;
 use super::directories::confirm;
 use super::gate::{Gated, line};
 use super::place::{Kind, Place};
@@ -35,7 +36,8 @@ fn delete_files(place: &Place, suffixes: &[&str]) {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn program_goes_on_while_it_commits_nothing_to_the_deleted_database() {
-    let deletions: [(&str, &str, fn(&Place)); 5] = [
+    type Deletion = fn(&Place);
+    let deletions: [(&str, &str, Deletion); 5] = [
         ("", "WAL", |place| delete_files(place, &["-wal", "-shm", ""])),
         ("--files", "WAL", |place| fs::remove_dir_all(place.path("data/tenant")).unwrap()),
         ("", "WAL", |place| fs::rename(place.path("data/tenant"), place.path("trash")).unwrap()),
@@ -44,7 +46,8 @@ fn program_goes_on_while_it_commits_nothing_to_the_deleted_database() {
     ];
     for (flags, mode, delete) in deletions {
         let (place, mut gated, open) = with_open_tenant(flags, mode);
-        delete(&place);
+        // A file that capture writes into its folder meanwhile would fail the removal of that folder.
+        unseen(&gated, || delete(&place));
         stock_write(&place.path(MAIN), &insert(2));
         confirm(&gated);
         let is_protected = || place.run("db status data/ --check").status == 0;

@@ -374,18 +374,12 @@ impl Capture {
     pub fn wait(&self, ticket: u64, timeout: Duration) -> bool {
         let started = Instant::now();
         let mut hold = Hold::new(ticket, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
-        let mut may_linger = true;
         loop {
             let mut queue = lock(&self.shared.queue);
             match hold.step(started.elapsed().as_millis() as u64, self.progress(&queue)) {
                 Decision::Release => {
                     drop(queue);
                     return self.await_repair(timeout);
-                }
-                Decision::Reset if may_linger && queue.machine.is_stopped() => {
-                    drop(queue);
-                    may_linger = false;
-                    self.await_deletion();
                 }
                 Decision::Reset => {
                     // The worker may not have noticed yet that the mirror has stopped.

@@ -14,10 +14,6 @@ use crate::frontend::capture::source::{Ending, Mark};
 use crate::sys::guard::lock;
 use highwater_client::code::Code;
 use std::sync::Arc;
-use std::time::Duration;
-
-/// A program that deletes a folder may take this long from a `-wal` to its database.
-const DELETION_GAP: Duration = Duration::from_millis(100);
 
 /// A database whose name a new file has taken while it was open. No response may pass a commit to it.
 pub struct ReplacedFile {
@@ -81,12 +77,5 @@ impl Capture {
             return Progress { logged_ticket: u64::MAX, is_stopped: false, ..progress };
         }
         progress
-    }
-
-    /// Lets the program delete the rest of a database whose `-wal` it has deleted.
-    pub(super) fn await_deletion(&self) {
-        if self.context.root().is_some() && self.ending() == Some(Ending::WalLost) {
-            std::thread::sleep(DELETION_GAP);
-        }
     }
 }

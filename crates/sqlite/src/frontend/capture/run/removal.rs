@@ -32,7 +32,7 @@ impl Capture {
         self.is_missing() || matches!(self.ending(), Some(Ending::Left { .. } | Ending::Overwritten { .. }))
     }
 
-    pub(super) fn ending(&self) -> Option<Ending> {
+    fn ending(&self) -> Option<Ending> {
         self.shared.source()?.ending()
     }
 

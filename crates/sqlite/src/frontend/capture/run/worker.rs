@@ -30,6 +30,8 @@ use std::time::{Duration, Instant};
 
 /// The longest sleep, which also keeps a deadline of "never" within the clock's range.
 const SLEEP_MS_MAX: u64 = 60_000;
+/// A program that deletes a folder may take this long from a `-wal` to its database.
+const DELETION_GAP: Duration = Duration::from_millis(100);
 const REPLACEMENT_POLL: Duration = Duration::from_millis(200);
 
 const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothing more is replicated and the gate \
@@ -151,6 +153,11 @@ impl Worker {
     }
 
     fn end(&self, result: Result<()>) -> Result<()> {
+        // If the database follows its `-wal`, no response needs a reset, and no state may be written into its folder.
+        if self.context.root().is_some() && self.ending() == Some(Ending::WalLost) {
+            std::thread::sleep(DELETION_GAP);
+            lock(&self.shared.queue).poll(Depth::Thorough);
+        }
         let mut queue = lock(&self.shared.queue);
         queue.step(Input::Stop);
         follower::stop(&mut queue);

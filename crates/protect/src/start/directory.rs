@@ -153,6 +153,9 @@ impl DirectoryStart<'_> {
             let is_member = |file: &Path| record.members.contains(&*self.tree.relative(file).to_string_lossy());
             opening.record_deletions(&files.extract_if(.., |file| !is_member(file) && !file.exists()).collect());
         }
+        let is_deleted = |file: &Path| self.files.as_ref().is_some_and(|opening| opening.is_deleted(file));
+        let live = files.iter().filter(|file| !is_deleted(file));
+        moved::mark_replaced_with_folder(live, &record, &found, directory, &start.config.options)?;
         moved::discard_mirrors(&mut found, directory, &start.config.options)?;
         vacated::resume_renames(&found.databases, is_listed.then_some(&mut record.renamed), directory, start.launcher)?;
         let mut displaced = BTreeSet::new();

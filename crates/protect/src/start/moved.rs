@@ -6,11 +6,13 @@
 use crate::error::Result;
 use crate::inventory::{DirectoryRecord, bound_url};
 use crate::member::Directory;
+use crate::tree::classify::{CAPTURE_SUFFIX, has_stream, with_suffix};
+use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use highwater_client::StreamUrl;
-use highwater_sqlite::capture::{Options, UnusedFolder, discard_moved_mirror};
+use highwater_sqlite::capture::{Options, UnusedFolder, WriterRecord, discard_moved_mirror, was_killed_in_place};
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// The URL that is `depth` levels above another.
 fn url_above(url: &str, depth: usize) -> Option<&str> {
@@ -36,6 +38,28 @@ pub(super) fn discard_mirrors(found: &mut Found, directory: &Directory, options:
         if !file.exists() {
             UnusedFolder::remove_beside(&file);
         }
+    }
+    Ok(())
+}
+
+/// Marks each database whose folder has replaced a member's just before a kill. The member's capture directory has left with
+/// the old folder, so the start would take the file for another application's, and refuse to run. A marked file is set aside.
+pub(super) fn mark_replaced_with_folder<'a>(
+    stored: impl Iterator<Item = &'a PathBuf>,
+    record: &WriterRecord,
+    found: &Found,
+    directory: &Directory,
+    options: &Options,
+) -> Result<()> {
+    let is_vacated = |file: &Path| directory.name(file).is_ok_and(|name| record.renamed.contains_key(&name.relative));
+    let has_state = |file: &Path| has_stream(&OsFiles::default(), file) || with_suffix(file, CAPTURE_SUFFIX).exists();
+    let strangers =
+        Vec::from_iter(stored.filter(|file| found.databases.contains(*file) && !has_state(file) && !is_vacated(file)));
+    if strangers.is_empty() || options.adopt || !found.captured.iter().any(|file| was_killed_in_place(file)) {
+        return Ok(());
+    }
+    for file in strangers {
+        discard_moved_mirror(file, options.clone())?;
     }
     Ok(())
 }

@@ -47,6 +47,8 @@ fn folders_that_were_renamed_or_copied_after_a_kill_block_no_start() {
         // A replacement that capture has not seen is set aside.
         ("mv d f; mv e d; mv f e", "d/a.db=1 e/a.db=5"),
         ("cp -aT d e", "d/a.db=1 e/a.db=5"),
+        ("mv d f; mkdir d; cp e/a.db d/", "d/a.db=1 e/a.db=5 f/a.db=1"),
+        ("rm -r d; mkdir d; cp e/a.db d/", "d/a.db=1 e/a.db=5"),
     ] {
         let place = two_tenants();
         confirm(&place.gated("URL data/"));

@@ -108,6 +108,14 @@ pub fn is_unlogged_successor(file: &Path) -> bool {
     State::load(&context).is_ok_and(|state| !state.replaces.is_empty() && state.source == context.file_in_place())
 }
 
+/// Whether the last capture of `file` was killed, and has run in this very folder rather than in a copy.
+#[must_use]
+pub fn was_killed_in_place(file: &Path) -> bool {
+    let context = Context::new(file, Options::default());
+    State::load(&context)
+        .is_ok_and(|state| state.open_in_boot.is_some() && state.folder == Identity::at(&context.folder))
+}
+
 /// Tells a start that `file` has taken the name of the database which left its stream at `end`. A file that is known to
 /// have replaced it keeps that record.
 /// # Errors

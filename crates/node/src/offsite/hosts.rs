@@ -44,6 +44,11 @@ pub(super) fn changes<'a>(names: impl Iterator<Item = &'a str>) -> Vec<Arrival> 
     arrivals.windows(2).filter(|pair| pair[0].host_hash != pair[1].host_hash).map(|pair| pair[1].clone()).collect()
 }
 
+/// The oldest arrival, among the names of these markers.
+pub(super) fn first<'a>(names: impl Iterator<Item = &'a str>) -> Option<Arrival> {
+    names.filter_map(Arrival::parse).min()
+}
+
 /// Whether one of these markers names the host with this hash.
 pub(super) fn contains<'a>(names: impl Iterator<Item = &'a str>, host: u64) -> bool {
     names.filter_map(Arrival::parse).any(|arrival| arrival.host() == Some(host))

@@ -71,7 +71,14 @@ pub fn line_changes(bucket: &Bucket, points: &[Point], chosen: &Point) -> Result
         return Ok(Vec::new());
     }
     let markers = bucket.list(&hosts::folder(chosen.run.history))?;
-    Ok(find(points, &hosts::changes(markers.iter().map(|(name, _)| name.as_str())), chosen))
+    let names = markers.iter().map(|(name, _)| name.as_str());
+    // No marker precedes the first, but a record may name the host before it.
+    let first = hosts::first(names.clone()).filter(|first| {
+        let before = points.iter().filter(|last| last.run.history == chosen.run.history && last.number == first.after);
+        before.filter_map(|last| last.record?.host).any(|host| Some(host) != first.host())
+    });
+    let arrivals = Vec::from_iter(first.into_iter().chain(hosts::changes(names)));
+    Ok(find(points, &arrivals, chosen))
 }
 
 fn find(points: &[Point], arrivals: &[Arrival], chosen: &Point) -> Vec<LineChange> {

@@ -1,7 +1,7 @@
 //! The backup was begun by a release without ownership records.
 
 use super::{assert_restores_beside, deploy, restore, staging_for, wait_until_shared, with_older_copy};
-use crate::fixture::{Server, copy_folder, folder, highwater};
+use crate::fixture::{Server, copy_folder, folder, highwater, text};
 use crate::offsite::{Bucket, append_and_wait};
 use crate::pds::base;
 use std::fs;
@@ -66,6 +66,26 @@ fn remove_record(bucket: &Bucket) -> PathBuf {
 fn write_marker(path: &Path) {
     fs::create_dir_all(path.parent().expect("a parent")).expect("created");
     fs::write(path, [0]).expect("written");
+}
+
+/// Runs a stopped server for one note, as a release without records does in a backup that has some.
+fn append_without_records(bucket: &Bucket, server: &mut Server, note: &str) {
+    // Such a release reads none of these.
+    let mut hidden = Vec::new();
+    for entry in fs::read_dir(bucket.folder.join("points")).expect("listed").map(|entry| entry.expect("listed")) {
+        let name = entry.file_name().into_string().expect("text");
+        if name.starts_with("owner-") || name.contains("-directory-") {
+            fs::remove_file(entry.path()).expect("removed");
+            hidden.push(entry.path());
+        }
+    }
+    server.restart();
+    append_and_wait(&base(server), note);
+    server.terminate();
+    write_marker(&remove_record(bucket));
+    for marker in &hidden {
+        write_marker(marker);
+    }
 }
 
 /// The stopped servers of [`with_older_copy`], after the copy has added "test" with a release without records.
@@ -136,22 +156,7 @@ fn takeover_holds_against_a_copy_that_is_upgraded_later() {
     production.restart();
     highwater(["backup", "take-over", "--url", &base(&production)]).ok();
     production.terminate();
-    // A release without records reads none of these.
-    let mut hidden = Vec::new();
-    for entry in fs::read_dir(bucket.folder.join("points")).unwrap().map(Result::unwrap) {
-        let name = entry.file_name().into_string().unwrap();
-        if name.starts_with("owner-") || name.contains("-directory-") {
-            fs::remove_file(entry.path()).unwrap();
-            hidden.push(entry.path());
-        }
-    }
-    staging.restart();
-    append_and_wait(&base(&staging), "test");
-    staging.terminate();
-    write_marker(&remove_record(&bucket));
-    for marker in &hidden {
-        write_marker(marker);
-    }
+    append_without_records(&bucket, &mut staging, "test");
 
     staging.restart();
     append_and_wait(&base(&staging), " again");
@@ -159,4 +164,29 @@ fn takeover_holds_against_a_copy_that_is_upgraded_later() {
     production.restart();
     append_and_wait(&base(&production), " too");
     assert_restores_beside(&bucket, "old real too", "old test again");
+}
+
+/// Regression: the copy's host marker was the first, so a restore saw no change and silently returned the copy's data.
+#[test]
+fn restore_warns_of_a_complete_copy_without_records_on_another_host() {
+    for is_copy in [true, false] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let mut server = bucket.server(folder.path(), "100ms");
+        append_and_wait(&base(&server), "old ");
+        server.terminate();
+        let last = bucket.run(&["backup", "list"], &[]).json()["points"].as_array().unwrap().last().unwrap().clone();
+        if is_copy {
+            let copy = folder.path().join("copy");
+            copy_folder(&server.data, &copy);
+            highwater(["mark-restored", "--moved", "--data", text(&copy)]).ok();
+            server.data = copy;
+        }
+        append_without_records(&bucket, &mut server, "new");
+        let (output, notes) = restore(&bucket);
+        assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old new", is_copy), "{}", output.stderr);
+        if is_copy {
+            output.fails(0, &["from another host", &format!("--point {} ", last["id"].as_str().unwrap())]);
+        }
+    }
 }

@@ -2,7 +2,6 @@
 //! deploy. A line's markers name its data directory, and the logs tell that directory from a disk clone.
 
 use super::bucket::Bucket;
-use super::choice::is_shared;
 use super::comparison::{Writes, compare, is_only_heir};
 use super::error::Error;
 use super::hosts;
@@ -94,7 +93,7 @@ pub(super) fn find_stopped_line(
     let Some(owner) = owner_record(&listing.points) else { return Ok(None) };
     let Some(owners_head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(None) };
     let has_stopped = |head: &Point| listing.has_marker(&line::stop_marker(head, path));
-    if has_stopped(owners_head) && !is_shared(listing, owner.writer) {
+    if has_stopped(owners_head) {
         return Ok(Some(*owners_head));
     }
     for head in heads.iter().rev().filter(|head| head.kind == Kind::Kept && has_stopped(head)) {

@@ -10,6 +10,7 @@ use super::{Bucket, append_and_wait, status};
 use crate::fixture::{ProcessOutput, Server, copy_folder, highwater, text, wait_for};
 use crate::pds::base;
 use std::fs;
+use std::path::Path;
 
 /// What a restore without `--point` returns.
 fn restore(bucket: &Bucket) -> (ProcessOutput, String) {
@@ -51,6 +52,26 @@ fn deploy(server: &mut Server) {
     server.data = moved.into();
     highwater(["mark-restored", "--moved", "--data", text(&server.data)]).ok();
     server.restart();
+}
+
+/// Exchanges a stopped server's directory with `other` and starts it, like a container with a fixed host name.
+fn swap_volume(server: &mut Server, other: &Path) {
+    let aside = other.with_file_name("aside");
+    for (from, to) in [(&*server.data, &*aside), (other, &*server.data), (&*aside, other)] {
+        fs::rename(from, to).expect("it can be renamed");
+    }
+    server.restart();
+}
+
+/// Gives every record another host, so that the next start has a new host name at the same path.
+fn change_host_name(bucket: &Bucket) {
+    let points = bucket.folder.join("points");
+    for entry in Vec::from_iter(fs::read_dir(&points).expect("listed")) {
+        let name = entry.expect("listed").file_name().into_string().expect("text");
+        if let Some((record, _)) = name.rsplit_once('-').filter(|_| name.starts_with("owner-")) {
+            fs::rename(points.join(&name), points.join(format!("{record}-00000000000000a1"))).expect("renamed");
+        }
+    }
 }
 
 /// A stopped production server with the note "old ", and a running copy of it that has added "test".

@@ -1,20 +1,13 @@
 //! Copies, moves and rollbacks of a single server.
 
-use super::{assert_restores_beside, deploy, restore, wait_until_shared, with_complete_copy, with_older_copy};
-use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
+use super::{
+    assert_restores_beside, change_host_name, deploy, restore, swap_volume, wait_until_shared, with_complete_copy,
+    with_older_copy,
+};
+use crate::fixture::{copy_folder, folder, highwater, text, wait_for};
 use crate::offsite::{Bucket, append_and_wait, status};
 use crate::pds::base;
 use std::fs;
-use std::path::Path;
-
-/// Exchanges a stopped server's directory with `other` and starts it, like a container with a fixed host name.
-fn swap_volume(server: &mut Server, other: &Path) {
-    let aside = other.with_file_name("aside");
-    for (from, to) in [(&*server.data, &*aside), (other, &*server.data), (&*aside, other)] {
-        fs::rename(from, to).expect("it can be renamed");
-    }
-    server.restart();
-}
 
 /// Regression: the copy continued the original's line, so a restore gave no warning and a takeover did not hold.
 #[test]
@@ -132,17 +125,6 @@ fn rollback_in_place_from_a_file_copy_needs_no_command() {
     }
 }
 
-/// Gives every record another host, so that the next start has a new host name at the same path.
-fn change_host_name(bucket: &Bucket) {
-    let points = bucket.folder.join("points");
-    for entry in Vec::from_iter(fs::read_dir(&points).expect("listed")) {
-        let name = entry.expect("listed").file_name().into_string().expect("text");
-        if let Some((record, _)) = name.rsplit_once('-').filter(|_| name.starts_with("owner-")) {
-            fs::rename(points.join(&name), points.join(format!("{record}-00000000000000a1"))).expect("renamed");
-        }
-    }
-}
-
 /// Regression: the server became a second writer, and a restore returned the data from before the rollback.
 #[test]
 fn rollback_in_place_under_a_new_host_name_needs_no_command() {
@@ -164,6 +146,31 @@ fn rollback_in_place_under_a_new_host_name_needs_no_command() {
     swap_volume(&mut server, &other.data);
     append_and_wait(&base(&server), " stale");
     assert_restores_beside(&bucket, "old new", "old real stale");
+}
+
+/// Regression: the line of a deleted staging copy made every later rollback a second writer.
+#[test]
+fn rollback_under_a_new_host_name_needs_no_command_beside_a_second_writer() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, mut staging] = with_older_copy(&bucket);
+    let archive = folder.path().join("archive");
+    copy_folder(&staging.data, &archive);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+    change_host_name(&bucket);
+    swap_volume(&mut server, &archive);
+    append_and_wait(&base(&server), "new");
+    assert_restores_beside(&bucket, "old new", "old test");
+    restore(&bucket).0.fails(0, &["on an older disk"]);
+
+    // A stop gives no claim to the second writer's own disk.
+    server.terminate();
+    change_host_name(&bucket);
+    swap_volume(&mut server, &staging.data);
+    append_and_wait(&base(&server), " again");
+    assert_restores_beside(&bucket, "old new", "old test again");
 }
 
 /// Regression: the first advice was `mark-restored`, which made the copy the owner.

@@ -67,8 +67,8 @@ pub(super) fn stop_prefix(writer: Writer) -> String {
     format!("{}-stopped-", writer.line.marker(writer.history))
 }
 
-/// The name of the marker which says that a single server shut down after this point. `path` is the hash of its data
-/// directory's path. A later point makes it void.
+/// The name of the marker which says that the node which wrote this point has shut down. `path` is the hash of its data
+/// directory's path. A later point, such as that of a cluster's next uploader, makes it void.
 pub(super) fn stop_marker(head: &Point, path: u64) -> String {
     format!("{}{}-{path:016x}", stop_prefix(head.writer()), head.number)
 }

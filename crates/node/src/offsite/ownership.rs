@@ -134,8 +134,9 @@ pub(super) fn settle(
         return record_move(bucket, listing, &heads, home, continued, source);
     }
     if is_on_new_host
+        && is_single
         && !may_be_left_out
-        && let Some(path) = single_path(source)
+        && let Some(path) = path(source)
         && let Some(head) = unless_overdue(find_stopped_line(bucket, listing, &heads, path, source))?
     {
         keep(bucket, &head, source)?;
@@ -432,10 +433,9 @@ fn single_host(source: &dyn Source) -> Option<u64> {
     source.host().filter(|_| source.peer_addresses().is_empty()).map(|host| hash(&host))
 }
 
-/// The same for the path of its data directory alone.
-pub(super) fn single_path(source: &dyn Source) -> Option<u64> {
-    let host = source.host().filter(|_| source.peer_addresses().is_empty())?;
-    host.split_once(':').map(|(_, path)| hash(path))
+/// The hash of the path of the server's data directory.
+pub(super) fn path(source: &dyn Source) -> Option<u64> {
+    source.host()?.split_once(':').map(|(_, path)| hash(path))
 }
 
 /// Whether this point's line is recorded as that of a single server with another data directory.

@@ -6,6 +6,7 @@ use super::error::Error;
 use super::line;
 use super::ownership::{self, Occasion};
 use super::packer::Sizes;
+use super::point::Point;
 use super::retention::{DAY_MS, HOUR_MS};
 use super::round::{FAULT_GRACE_MS, Rounds};
 use super::scrub::Scrub;
@@ -51,6 +52,8 @@ pub struct Uploader {
     cluster: ClusterFile,
     options: Options,
     session: Option<Session>,
+    /// The newest point that this process wrote. It outlasts the term, which ends early if other members stop first.
+    last_written: Option<Point>,
     /// The bucket has every write acknowledged before this time, less `inherited_lag_ms`.
     covered_at: u64,
     inherited_lag_ms: u64,
@@ -80,6 +83,7 @@ impl Uploader {
             cluster,
             options,
             session: None,
+            last_written: None,
             covered_at: now,
             inherited_lag_ms: 0,
             is_pending: true,
@@ -125,13 +129,11 @@ impl Uploader {
         }
     }
 
-    /// The call that records a single server's shutdown after its last round. It does not hold the node, which must not
-    /// stay open for a bucket that hangs.
+    /// The call that records the shutdown after this node's last point. It does not hold the node, which must not stay
+    /// open for a bucket that hangs.
     #[doc(hidden)]
     pub fn stop_recorder(&self, source: &dyn Source) -> Option<impl FnOnce() + use<>> {
-        let rounds = &self.session.as_ref()?.rounds;
-        let last = rounds.point.filter(|_| rounds.has_written())?;
-        let marker = line::stop_marker(&last, ownership::single_path(source)?);
+        let marker = line::stop_marker(&self.last_written?, ownership::path(source)?);
         let bucket = self.bucket.clone();
         Some(move || {
             // No write is lost, and the next start treats this like a crash.
@@ -263,6 +265,7 @@ impl Uploader {
         let before = session.rounds.point;
         session.rounds.run(source)?;
         if session.rounds.point != before {
+            self.last_written = session.rounds.point;
             session.cleanup_due = session.cleanup_due.min(now + HOUR_MS.min(keep_ms));
         }
         Ok(session.rounds.manifest.defects())

@@ -1,6 +1,9 @@
 //! A single server or its copy becomes a cluster.
 
-use super::{assert_restores_beside, deploy, restore, wait_until_shared, with_complete_copy, with_older_copy};
+use super::{
+    assert_restores_beside, change_host_name, deploy, restore, swap_volume, wait_until_shared, with_complete_copy,
+    with_older_copy,
+};
 use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::offsite::{Bucket, append_and_wait, status};
 use crate::operations::{cluster, peer};
@@ -157,4 +160,32 @@ fn restore_asks_between_two_servers_that_have_become_clusters() {
     production.restart();
     append_and_wait(&base(&production), "real");
     restore(&bucket).0.fails(2, &["--point"]);
+}
+
+/// Regression: a cluster recorded no shutdown, so a restore returned its data after the rollback.
+#[test]
+fn rollback_of_a_cluster_to_its_single_server_needs_no_command() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, other] = with_older_copy(&bucket);
+    let mut other_options = server.options.clone();
+    change_host_name(&bucket);
+    declare_cluster(&mut server);
+    server.restart();
+    append_and_wait(&base(&server), " too");
+    server.terminate();
+    std::mem::swap(&mut server.options, &mut other_options);
+    swap_volume(&mut server, &other.data);
+    append_and_wait(&base(&server), "new");
+    let (output, notes) = restore(&bucket);
+    assert_eq!(notes, "old new");
+    output.fails(0, &["the line of writes changed", "--point"]);
+    wait_until_shared(&server, false);
+
+    // It was a copy after all.
+    server.terminate();
+    server.options = other_options;
+    swap_volume(&mut server, &other.data);
+    append_and_wait(&base(&server), "!");
+    assert_restores_beside(&bucket, "old real too!", "old new");
 }

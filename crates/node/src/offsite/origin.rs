@@ -1,6 +1,7 @@
 //! Finds the line that a single server comes from, if none has both its host and its data directory, as after a container's
 //! deploy. A line's markers name its data directory, and the logs tell that directory from a disk clone.
 
+use super::branch;
 use super::bucket::Bucket;
 use super::comparison::{Writes, compare, is_only_heir};
 use super::error::Error;
@@ -102,6 +103,35 @@ pub(super) fn find_stopped_line(
         }
     }
     Ok(None)
+}
+
+/// Whether the server was rolled back from the owner's point `last`, and has since added points to that line with a
+/// release without records. The evidence is that of [`find_stopped_line`].
+pub(super) fn is_rolled_back_from_stop(
+    bucket: &Bucket,
+    listing: &Listing,
+    last: &Point,
+    path: u64,
+    source: &mut dyn Source,
+) -> Result<bool, Error> {
+    let Some(owner) = last.record else { return Ok(false) };
+    let mut heads = line::heads(&listing.points);
+    heads.retain(|head| head.run.history == last.run.history);
+    let Some(head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(false) };
+    if !listing.has_marker(&line::stop_marker(last, path))
+        || find_left_out_directory(listing, &heads, &owner, source).is_some()
+    {
+        return Ok(false);
+    }
+    // A disk that a takeover replaced may have written to the middle of a line.
+    for tip in heads.iter().chain(&branch::tips_and_rollbacks(&listing.points)) {
+        if tip.run.history == last.run.history && tip.is_left_out_by(&owner) && is_only_heir(bucket, tip, last, source)?
+        {
+            return Ok(false);
+        }
+    }
+    // The disk that stopped may be the one that starts.
+    Ok(compare(bucket, last, source)? == Writes::Lacking || is_only_heir(bucket, head, last, source)?)
 }
 
 /// The head of the first owner's line, if the server wrote to that before another host did. `host` is the hash of its own.

@@ -17,6 +17,7 @@ use super::line;
 use super::listing::Listing;
 use super::origin::{
     find_last_own_line, find_left_out_line, find_line_before_upgrade, find_line_of_directory, find_stopped_line,
+    is_rolled_back_from_stop,
 };
 use super::point::{Kind, Point, Run, owner_record};
 use super::record::{Reason, Record};
@@ -307,6 +308,21 @@ fn take_over(
         bucket.put_markers(POINTS, [line::parent_marker(writer, parent.run.line)])?;
     }
     Ok(start)
+}
+
+/// Whether a single server that starts was rolled back from the owner's point `last`, to a release without records.
+pub(super) fn is_rollback(
+    bucket: &Bucket,
+    listing: &Listing,
+    last: &Point,
+    occasion: Occasion,
+    source: &mut dyn Source,
+) -> Result<bool, Error> {
+    let Some(path) = single_host(source).and(path(source)) else { return Ok(false) };
+    match is_rolled_back_from_stop(bucket, listing, last, path, source) {
+        Err(Error::Partition { .. }) if occasion != Occasion::Term => Ok(false),
+        found => found,
+    }
 }
 
 /// Records the single server whose host a release without records has noted, and returns whether it did. The first server

@@ -104,7 +104,9 @@ impl Rounds {
     ) -> Result<Self, Error> {
         bucket.claim(&cluster.cluster_id, &mut || source.draw())?;
         let mut listing = bucket.listing()?;
-        if ownership::record_noted_host(bucket, &listing, source)? || stray_runs::separate(bucket, &listing)? {
+        let is_recorded = ownership::record_noted_host(bucket, &listing, source)?;
+        let is_rollback = |last: &Point| ownership::is_rollback(bucket, &listing, last, occasion, source);
+        if is_recorded || stray_runs::separate_unless(bucket, &listing, is_rollback)? {
             listing = bucket.listing()?;
         }
         let history = ranked(&listing.points, history_of(cluster, source)?);

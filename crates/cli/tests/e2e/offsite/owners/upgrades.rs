@@ -1,6 +1,9 @@
 //! The backup was begun by a release without ownership records.
 
-use super::{assert_restores_beside, deploy, restore, staging_for, wait_until_shared, with_older_copy};
+use super::{
+    assert_restores_beside, change_host_name, deploy, restore, staging_for, wait_until_shared, with_complete_copy,
+    with_older_copy,
+};
 use crate::fixture::{Server, copy_folder, folder, highwater, text};
 use crate::offsite::{Bucket, append_and_wait};
 use crate::pds::base;
@@ -189,4 +192,52 @@ fn restore_warns_of_a_complete_copy_without_records_on_another_host() {
             output.fails(0, &["from another host", &format!("--point {} ", last["id"].as_str().unwrap())]);
         }
     }
+}
+
+/// Starts the stopped `production`, which takes the backup over, adds a note and shuts down. The disk of `other` then runs
+/// at its path, with a new host name and a release without records.
+fn replace_disk_after_takeover(bucket: &Bucket, production: &mut Server, other: &Server) {
+    production.restart();
+    highwater(["backup", "take-over", "--url", &base(production)]).ok();
+    production.terminate();
+    production.restart();
+    append_and_wait(&base(production), "!");
+    production.terminate();
+    change_host_name(bucket);
+    fs::remove_dir_all(&production.data).expect("removed");
+    fs::rename(&other.data, &production.data).expect("renamed");
+    append_without_records(bucket, production, "new");
+}
+
+/// Regression: the next upgrade took the runs since the rollback for a copy's, and a restore lacked their writes.
+#[test]
+fn rollback_to_a_release_without_records_survives_the_next_upgrade() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, archive] = with_older_copy(&bucket);
+    replace_disk_after_takeover(&bucket, &mut server, &archive);
+    let mut expected = "old new".to_owned();
+    for start in [Server::restart, deploy] {
+        start(&mut server);
+        append_and_wait(&base(&server), " too");
+        expected += " too";
+        let (output, notes) = restore(&bucket);
+        assert_eq!(notes, expected);
+        output.fails(0, &["the line of writes changed", "--point"]);
+        wait_until_shared(&server, false);
+        server.terminate();
+    }
+}
+
+#[test]
+fn replaced_disk_does_not_pass_for_a_rollback_without_records() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, mut staging] = with_complete_copy(&bucket);
+    staging.terminate();
+    replace_disk_after_takeover(&bucket, &mut server, &staging);
+    server.restart();
+    append_and_wait(&base(&server), " again");
+    assert_eq!(restore(&bucket).1, "old !");
+    wait_until_shared(&server, true);
 }

@@ -42,7 +42,7 @@ const TOOLS: &[(&[&str], Source, &[&str])] = &[
     (&["/usr/bin/sqlite3", "--version"], Debian("sqlite3"), &["tests", "packages", "sqlite"]),
     (&["/usr/bin/python3", "-c", "import sqlite3, venv, ensurepip"], Debian("python3 python3-venv"), &["tests"]),
     (&["/usr/bin/python3", "-c", "import botocore"], Debian("python3-botocore"), &["tests"]),
-    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients", "demo-full", "sqs"]),
+    (&["/usr/sbin/nginx", "-v"], Debian("nginx-light"), &["clients", "console", "demo-full", "sqs"]),
     (&["/usr/sbin/haproxy", "-v"], Debian("haproxy"), &["haproxy"]),
     (&["promtool", "--version"], Debian("prometheus"), &["monitoring"]),
     (&["chromium", "--version"], Debian("chromium"), &["console"]),

@@ -4,22 +4,10 @@
 //! commits show only once a checkpoint has copied them. Until then, only the connection's lock shows that there may be any.
 
 use super::reader::Reader;
+use super::state::Connections;
 use crate::formats::first_page::{HEADER_BYTES, is_in_wal_mode};
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE};
 use std::io;
-
-/// What a look at the database's lock has found.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Connections {
-    /// None could have a log elsewhere. With `has_wal_mode`, the next one needs no switch to WAL mode.
-    Visible { has_wal_mode: bool },
-    /// One has the exclusive lock, and may have kept that since it switched to WAL mode. Only its next statement would
-    /// then create the `-wal`, so no response may wait for that.
-    MayHaveSwitched,
-    /// One can write, and uses no log beside the file. SQLite is also in that state for a moment at each first open and
-    /// last close.
-    WithoutLog,
-}
 
 impl Reader {
     pub(super) fn find_connections(&self) -> io::Result<Connections> {

@@ -20,14 +20,13 @@ mod view;
 mod wal;
 
 pub(super) use comparison::{Snapshot, Target};
-pub(super) use elsewhere::Connections;
 pub(super) use frames::Span;
 pub use frames::read_published;
 pub(super) use index::Index;
 pub(super) use mark::Mark;
 pub(super) use reader::Depth;
 pub(super) use slots::Slots;
-pub(super) use state::StrayWriter;
+pub(super) use state::{Connections, StrayWriter};
 pub(super) use state::{Changes, Ending, Stray};
 pub(super) use view::View;
 

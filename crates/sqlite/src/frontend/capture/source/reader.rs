@@ -3,10 +3,9 @@
 //! SQLite writes the database file only while a log covers those pages. So the order of the events shows which log
 //! explains each write, and any other write costs a comparison of the whole file.
 
-use super::elsewhere::Connections;
 use super::frames::Span;
 use super::journal::Journal;
-use super::state::{Changes, Ending, State, Stray, StrayWriter};
+use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
 use super::wal::{Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, has_auto_vacuum};
 use crate::frontend::capture::platform::os::{Identity, Version};

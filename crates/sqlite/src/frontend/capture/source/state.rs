@@ -35,6 +35,19 @@ pub(crate) enum Stray {
     WhileOpen,
 }
 
+/// What a look at the database's lock has found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Connections {
+    /// None could have a log elsewhere. With `has_wal_mode`, the next one needs no switch to WAL mode.
+    Visible { has_wal_mode: bool },
+    /// One has the exclusive lock, and may have kept that since it switched to WAL mode. Only its next statement would
+    /// then create the `-wal`, so no response may wait for that.
+    MayHaveSwitched,
+    /// One can write, and uses no log beside the file. SQLite is also in that state for a moment at each first open and
+    /// last close.
+    WithoutLog,
+}
+
 /// Where the source may differ from an earlier state.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Changes {

@@ -36,9 +36,9 @@ RUNS = {
     "requests": ("bench/peers/databases.py open-insert-close", 1),
     "capture": ("bench/peers/capture.py commit-rate gated-write idle-cpu", 1),
     "gate": ("bench/peers/gate.py", 1),
-    "bucket": ("interop/s3/protect_bench.py kill ungated restore", 1),
-    "loss": ("interop/s3/offsite_bench.py loss", 1),
-    "recovery": ("interop/s3/recovery_bench.py", 1),
+    "bucket": ("bench/bucket/protect_bench.py kill ungated restore", 1),
+    "loss": ("bench/bucket/offsite_bench.py loss", 1),
+    "recovery": ("bench/bucket/recovery_bench.py", 1),
 }
 
 # The length of each load of a script.

@@ -20,6 +20,8 @@ from http.client import HTTPException
 from pathlib import Path
 from urllib.request import Request, urlopen
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "interop/s3"))
+
 from bucket import Bucket
 from services import ACCESS_KEY, SECRET, Server, run, running, wait_for
 

@@ -24,6 +24,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "interop/s3"))
+
 from link import Link, serve
 from protect_files import Files
 from protect_waits import Waits

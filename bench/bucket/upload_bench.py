@@ -15,6 +15,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "interop/s3"))
+
 from bucket import Bucket
 from services import ACCESS_KEY, SECRET, Server
 

@@ -37,7 +37,15 @@ NEW_MACHINE = "New machine, until the program starts"
 FROM_LOG = "Restore from the log"
 FROM_SNAPSHOT = "Restore from a snapshot"
 UPLOAD = "First upload, until replicated"
-TARGETS = {RESTART: 6, NEW_MACHINE: 0.4, FROM_LOG: 0.2, FROM_SNAPSHOT: 0.25, UPLOAD: 0.5}
+FIRST_START = "First upload, until the program starts"
+TARGETS = {
+    UPLOAD: "0.8",
+    FIRST_START: "0.5 s",
+    RESTART: "3 round trips",
+    NEW_MACHINE: "0.4",
+    FROM_LOG: "0.25",
+    FROM_SNAPSHOT: "0.25",
+}
 
 
 def connect(file: Path) -> closing[sqlite3.Connection]:
@@ -158,6 +166,7 @@ class Side:
             began = time.monotonic() - start
             self.await_replication()
             seconds[UPLOAD] = time.monotonic() - began
+            seconds[FIRST_START] = start
             self.settle()
         seconds[FROM_LOG] = statistics.median(self.restore(rows) for _ in range(repeats))
         seconds[RESTART] = statistics.median(self.restart() for _ in range(repeats))
@@ -205,6 +214,24 @@ class Highwater(Side):
 
     def take_snapshot(self) -> None:
         run(self.executable, "db", "snapshot", self.file)
+
+    def downloaded_bytes(self, *arguments: str | Path) -> int:
+        before = self.link.moved_bytes
+        run(self.executable, *arguments)
+        return self.link.moved_bytes - before
+
+    def measure_directory(self) -> tuple[float, int, float]:
+        """Returns the seconds of a clean restart, the bytes that the status of its database's URL moves after the first
+        upload, and those of a restore for each stored byte."""
+        self.path = self.file.parent
+        fill(self.file)
+        with self.running():
+            self.await_replication()
+            self.settle()
+        status_bytes = self.downloaded_bytes("db", "status", f"{self.url}/{self.file.name}")
+        restore_bytes = self.downloaded_bytes("restore", self.url, f"{self.folder}/restored/")
+        restore_ratio = restore_bytes / self.stored_bytes()
+        return statistics.median(self.restart() for _ in range(REPEATS)), status_bytes, restore_ratio
 
     def burst(self) -> float:
         """The mean seconds of gated writes in a row."""
@@ -288,6 +315,10 @@ class Waits:
         for row, target in TARGETS.items():
             print_row(row, f"{ours[row]:.2f} s", f"{theirs[row]:.2f} s", f"{ours[row] / theirs[row]:.2f}", target)
         self.print_footprint(highwater, ratios)
+        restart_s, status_bytes, restore_ratio = self.highwater("directory").measure_directory()
+        print_row("Clean restart of a directory, until the program starts", f"{restart_s:.2f} s", TARGETS[RESTART])
+        print_row("Moved by `db status URL` after a first upload", f"{status_bytes / 1e6:.1f} MB", "1 MB")
+        print_row("Bytes moved by a directory's restore, for each byte stored", f"{restore_ratio:.2f}", 1.1)
         self.link.delay_s = GATE_DELAY_S
         one, eight = self.highwater("one").gated_write(1), self.highwater("eight").gated_write(8)
         floor, floor_of_eight = highwater.put_and_get(1), highwater.put_and_get(8)

@@ -20,6 +20,8 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parents[2] / "interop/s3"))
+
 from services import ACCESS_KEY, CURL, SECRET, Process, Seaweed, Server, run, running
 
 BUILT = Path(sys.argv[1]).resolve()

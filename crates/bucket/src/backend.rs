@@ -65,6 +65,20 @@ impl Handle {
         }
     }
 
+    fn create_stream(&self, content_type: &str) -> Result<Incarnation> {
+        let stream = self.stream.clone()?;
+        // Each append to a record begins with this. If the stream was deleted a moment ago, that append fails.
+        if let Some((root, _)) = stream.recent_head().filter(|(root, _)| root.content_type == content_type) {
+            return Ok(root.incarnation);
+        }
+        let created = self.write(None, async |log| log.create(content_type).await)?;
+        let incarnation = created.root.incarnation;
+        if created.is_new {
+            stream.recent.locked().record(Instant::now(), created.root, 0);
+        }
+        Ok(incarnation)
+    }
+
     fn append_unowned(&self, append: &Append<'_>, expected: Option<Offset>) -> Result<u64> {
         let end = self.write(append.incarnation, async |log| match expected {
             Some(end) => log.append_unowned_at(Some(end.0), append.body).await,
@@ -196,6 +210,10 @@ impl Backend for Handle {
         self.stream.as_ref().ok()?.recent_head().map(|(root, end)| state(root, end))
     }
 
+    fn append_ending_at(&self, end: Offset) -> Option<Offset> {
+        self.stream.as_ref().ok()?.slot_ending_at(end.0).map(Offset)
+    }
+
     fn body_bytes_max(&self) -> Option<u64> {
         self.stream.as_ref().ok()?.connection.body_bytes_max()
     }
@@ -221,7 +239,7 @@ impl Backend for Handle {
         if create.close || create.expiry.is_some() || create.body.is_some_and(|body| !body.is_empty()) {
             return backend::needs_server();
         }
-        answer(self.write(None, async |log| log.create(create.content_type).await)).map(Written::Incarnation)
+        answer(self.create_stream(create.content_type)).map(Written::Incarnation)
     }
 
     fn append(&self, append: &Append<'_>, end: Option<Offset>) -> Answer<Written> {

@@ -119,6 +119,10 @@ impl Stream {
         head.filter(|(root, end)| self.memory.locked().is_latest(root, *end))
     }
 
+    pub fn slot_ending_at(&self, end: u64) -> Option<u64> {
+        self.memory.locked().slot_ending_at(end)
+    }
+
     fn incarnation(&self) -> Option<Incarnation> {
         self.memory.locked().root.as_ref().map(|root| root.incarnation)
     }

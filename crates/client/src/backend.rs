@@ -100,6 +100,10 @@ pub trait Backend: Debug + Send + Sync {
     fn recent_state(&self) -> Option<State> {
         None
     }
+    /// Where the append that ends at `end` begins, if a listing has shown that. It makes no request.
+    fn append_ending_at(&self, _end: Offset) -> Option<Offset> {
+        None
+    }
     fn read(&self, read: &Read) -> Answer<ReadResponse>;
     fn delete(&self, incarnation: Option<Incarnation>) -> Answer<Written>;
     fn chunk_ids(&self, incarnation: Incarnation) -> Answer<Vec<ChunkId>>;

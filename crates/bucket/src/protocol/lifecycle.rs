@@ -35,6 +35,14 @@ pub struct Inventory {
     pub starts: BTreeSet<Offset>,
 }
 
+/// The result of [`Log::create`].
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Created {
+    pub root: Root,
+    /// This call has created the stream, which was therefore empty.
+    pub is_new: bool,
+}
+
 /// Why the folders below a prefix are opened.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Walk {
@@ -51,7 +59,7 @@ struct Searched {
 
 impl Log<'_> {
     /// Creates the stream, or confirms that it exists with this content type.
-    pub async fn create(&self, content_type: &str) -> Result<Incarnation> {
+    pub async fn create(&self, content_type: &str) -> Result<Created> {
         for _ in 0..ATTEMPTS_MAX {
             let (counter, condition) = match self.find_root().await? {
                 None => (0, Condition::Absent),
@@ -60,13 +68,15 @@ impl Log<'_> {
                     self.purge(&root).await?;
                     (root.counter + 1, self.form.condition(&version))
                 }
-                Some(Stored { root, .. }) if root.content_type == content_type => return Ok(root.incarnation),
+                Some(Stored { root, .. }) if root.content_type == content_type => {
+                    return Ok(Created { root, is_new: false });
+                }
                 Some(Stored { root, .. }) => return Err(Error::OtherType(root.content_type)),
             };
             let root = Root::new(Incarnation::issue(&mut SplitMix::new((self.random)())), content_type, counter);
             if self.put_root(&root, condition).await? {
                 self.remember_end(&root, 0);
-                return Ok(root.incarnation);
+                return Ok(Created { root, is_new: true });
             }
         }
         Err(Error::Contended)

@@ -131,6 +131,11 @@ impl Memory {
         !self.was_missing && self.root.as_ref() == Some(root) && self.seen.is_some_and(|seen| seen.offset == end)
     }
 
+    /// The start of a listed slot.
+    pub fn slot_ending_at(&self, end: u64) -> Option<u64> {
+        self.listed.iter().find(|slot| slot.end == end).map(|slot| slot.start)
+    }
+
     /// The root and the end of this process's last write or claim, while it owns the stream as far as it knows.
     pub fn owned(&self) -> Option<(&Root, End)> {
         let last = self.written.max(self.claimed);

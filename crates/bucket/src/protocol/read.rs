@@ -11,8 +11,8 @@ use std::ops::Range;
 /// Objects that one read fetches.
 const SLOTS_PER_READ: usize = 256;
 const PACKS_PER_READ: usize = 32;
-/// Callers read this much of a stream's start to see what it holds.
-const OPENING_BYTES: u64 = 4 << 10;
+/// A read of up to this much is remembered, if it is of a stream without an owner.
+const REPEATED_BYTES_MAX: u64 = 4 << 10;
 
 /// The part of the stream that is not packed.
 pub(super) struct Tail {
@@ -139,8 +139,8 @@ impl Log<'_> {
             if at < known.retained {
                 return Err(Error::Retained(known.retained));
             }
-            // A database's first bytes, or the last line of a stream without an owner.
-            let is_repeated = if known.epoch > 0 { wanted == (0..OPENING_BYTES) } else { bytes_max <= OPENING_BYTES };
+            // The last line of a record.
+            let is_repeated = known.epoch == 0 && bytes_max <= REPEATED_BYTES_MAX;
             let earlier = is_repeated.then(|| self.recall(&known, |memory| memory.repeated_read.clone())?).flatten();
             if let Some((_, bytes)) = earlier.filter(|(range, bytes)| *range == wanted && !bytes.is_empty()) {
                 return Ok(Piece { root: known, bytes, is_at_end: false });

@@ -9,7 +9,7 @@ pub(crate) use guard::Guard;
 pub(crate) use nested::urls_above;
 pub use nested::{Owner, owners_below};
 
-use crate::config::{Catalog, Contact};
+use crate::config::{Catalog, Contact, Listing};
 use crate::error::{Error, Result};
 use highwater_base::Lock as _;
 use highwater_client::backend::Remote;
@@ -97,6 +97,8 @@ pub(crate) struct ReadAhead {
     record: OnceLock<(WriterRecord, Instant)>,
     directory_above: OnceLock<Option<(String, WriterRecord)>>,
     pub has_litestream_replica: OnceLock<bool>,
+    /// Only a directory's first look uses it. The one after its claim must find what was created since.
+    pub listing: Mutex<Option<Listing>>,
 }
 
 impl ReadAhead {

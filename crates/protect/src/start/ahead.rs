@@ -4,7 +4,8 @@ use crate::config::{Catalog, Config};
 use crate::error::Result;
 use crate::member::Named;
 use crate::ownership::Ownership;
-use highwater_sqlite::capture::{Options, holds_database};
+use highwater_base::Lock as _;
+use highwater_sqlite::capture::{DirectoryStream, Options, holds_database};
 use std::thread::Builder;
 use std::time::Duration;
 
@@ -18,9 +19,14 @@ pub(super) fn probe_and_read(
 ) -> Result<()> {
     let once = &Options { timeout: Duration::ZERO, ..config.options.clone() };
     let mut reads: Vec<Box<dyn FnOnce() + Send + '_>> = vec![Box::new(|| ownership.read_record_ahead())];
-    if let Some(name) = name {
-        // The process remembers the stream's end and its first bytes.
-        reads.push(Box::new(|| drop(holds_database(&name.url, once))));
+    // The process remembers the ends of the streams that it is going to claim.
+    match name {
+        Some(name) => reads.push(Box::new(|| drop(holds_database(&name.url, once)))),
+        None => reads.push(Box::new(|| drop(DirectoryStream::new(&ownership.url, once).map(|it| it.read_ahead())))),
+    }
+    // An adoption may first rebuild a lost root, which changes the listing.
+    if name.is_none() && !config.options.adopt {
+        reads.push(Box::new(|| *ownership.ahead.listing.locked() = catalog.list(&ownership.url).ok()));
     }
     // A URL with a deployment's name needs nothing from above.
     if name.is_some() && config.deployment.is_none() {

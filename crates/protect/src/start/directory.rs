@@ -236,7 +236,7 @@ impl DirectoryStart<'_> {
                 drop_deleted(start, |file| opening.is_deleted(file) && !successors.contains(file), &absent)?;
             }
             let mut databases = start.databases();
-            databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
+            databases.retain(|it| it.capture.started() != Started::Empty || !it.name.is_in_directory());
             let restored = databases.iter().filter(|it| matches!(it.capture.started(), Started::Restored(_)));
             let replaced = restored.map(|it| it.name.file.clone()).filter(|file| local.contains(file)).collect();
             opening.reconcile(&databases.iter().map(|it| it.name.file.clone()).collect(), &absent, &replaced)?;
@@ -502,7 +502,8 @@ impl DirectoryStart<'_> {
     ) -> Result<BTreeSet<PathBuf>> {
         let Directory { root, ownership, .. } = self.directory;
         let (url, config) = (&ownership.url, self.start.config);
-        let mut listing = outlast(url, timeout, || self.start.catalog.list(url))?;
+        let ahead = ownership.ahead.listing.locked().take();
+        let mut listing = ahead.map_or_else(|| outlast(url, timeout, || self.start.catalog.list(url)), Ok)?;
         // A bucket that was emptied under its writer has only the last upload, which shows no type.
         if listing.is_database && is_without_root(url, &config.options) {
             listing.catalogs.insert(FILES.to_owned());

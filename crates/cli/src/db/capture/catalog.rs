@@ -5,7 +5,9 @@ use crate::db::{captured, directory, list, rollback};
 use crate::exit::{self, Status};
 use highwater_client::{Nodes, SetupError, UrlError};
 use highwater_protect::{Catalog, Config, Contact, Error, Listing};
+use highwater_sqlite::capture::WriterStream;
 use std::sync::OnceLock;
+use std::thread::Builder;
 
 pub(super) struct Stores {
     nodes: Option<Nodes>,
@@ -52,7 +54,12 @@ impl Catalog for Stores {
     fn check(&self, url: &str) -> Result<Contact, Error> {
         let holder = self.holder(url);
         holder.refuse_unused_key().map_err(typed)?;
-        let contact = if self.outlasts_refusal { self.check_despite_refusal(url) } else { holder.contact() };
+        let contact = std::thread::scope(|scope| {
+            // The URL's record takes the most requests of all that a start reads. Without a thread, it takes one more.
+            let record = format!("{}{}", url.trim_end_matches('/'), WriterStream::SUFFIX);
+            drop(Builder::new().spawn_scoped(scope, move || holder::of(&record, None).read_root_ahead()));
+            if self.outlasts_refusal { self.check_despite_refusal(url) } else { holder.contact() }
+        });
         contact.map_err(typed)
     }
 

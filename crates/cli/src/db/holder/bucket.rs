@@ -97,6 +97,13 @@ impl Holder for InBucket<'_> {
         database.path.clone()
     }
 
+    fn read_root_ahead(&self) {
+        // On a disk it saves no time, and would make a missing folder an outage.
+        if Scheme::of(self.url) != Some(Scheme::File) {
+            drop(self.buckets.check_key(self.url));
+        }
+    }
+
     fn read_head_ahead(&self) {
         // The restore repeats a read that has failed.
         drop(open(self.url, &Nodes::default()).map(|stream| stream.head()));

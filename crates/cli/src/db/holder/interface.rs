@@ -46,6 +46,9 @@ pub(crate) trait Holder: Sync {
     /// The URL of a result of [`Self::list`].
     fn url_of_listed(&self, database: &Database) -> String;
 
+    /// Reads the root of a stream in a bucket, which the process then remembers.
+    fn read_root_ahead(&self) {}
+
     /// Reads the stream's head, if the process then remembers it for a restore.
     fn read_head_ahead(&self) {}
 

@@ -1,6 +1,7 @@
 //! Databases in a bucket: a directory, and the strict S3 bucket.
 
 mod counts;
+mod first_copy;
 mod providers;
 mod settings;
 mod trouble;

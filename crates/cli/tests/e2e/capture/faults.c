@@ -2,7 +2,8 @@
 // KILL_AT=N kills it after its Nth change of a directory entry. While the file FULL_FLAG exists, no `-capture`
 // directory is created, and files below one cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced.
 // While the file THREAD_FLAG exists, no thread starts. KILL_AT_OBJECT=N kills it before its Nth write to a `file://`
-// bucket. While the file HANG_FLAG exists, writes to such a bucket hang.
+// bucket. While the file HANG_FLAG exists, writes to such a bucket hang. While the file COPY_FLAG exists, those to a
+// mirror do.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -40,6 +41,7 @@ static int is_affected(const char *variable, int file, const char *name) {
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {
     struct stat status;
+    while (is_affected("COPY_FLAG", file, "-capture/mirror")) usleep(50000);
     if (is_affected("FULL_FLAG", file, "-capture/") && !fstat(file, &status) && offset + (off64_t)count > status.st_size) {
         errno = ENOSPC;
         return -1;

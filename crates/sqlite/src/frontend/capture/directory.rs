@@ -33,6 +33,12 @@ enum End {
 }
 
 impl End {
+    /// Another application's stream of that name counts as missing.
+    fn of(found: Option<StreamInfo>) -> Self {
+        let head = found.map(|found| found.head).filter(|head| head.content_type == CONTENT_TYPE);
+        head.map_or(Self::Missing, |head| Self::At(head.incarnation, head.next))
+    }
+
     /// Whether a start has followed. Another incarnation shows only that the stream was deleted or restored.
     fn is_overtaken_by(self, now: Self) -> bool {
         match (self, now) {
@@ -79,6 +85,11 @@ impl DirectoryStream {
             && CatalogStream::new(url, options)?.is_catalog()? != Some(false))
     }
 
+    /// Reads the stream's end, which saves a claim in the next moment from reading it. The claim reports a failure.
+    pub fn read_ahead(&self) {
+        drop(self.end(Duration::ZERO));
+    }
+
     /// Fences every earlier start.
     /// # Errors
     /// The server did not record it.
@@ -87,8 +98,10 @@ impl DirectoryStream {
         remote.request(|| remote.stream.create(CONTENT_TYPE, None, false).1)?;
         let line = serde_json::json!({ "host": copies::host_name() }).to_string() + "\n";
         let mut result = Ok(());
+        // A bucket appends at whatever end it finds, so the one that was read a moment ago will do.
+        let mut recent = remote.recent().map(|found| End::of(Some(found)));
         for _ in 0..CLAIMS_MAX {
-            let End::At(incarnation, end) = self.end(self.timeout)? else { continue };
+            let End::At(incarnation, end) = recent.take().map_or_else(|| self.end(self.timeout), Ok)? else { continue };
             let (body, id) = (line.as_bytes(), Some(incarnation));
             let append = Append { body, content_type: CONTENT_TYPE, incarnation: id, key: None, close: false };
             // The server then rejects an attempt that arrives late, which would look like another start.
@@ -141,8 +154,7 @@ impl DirectoryStream {
     }
 
     fn end(&self, timeout: Duration) -> Result<End, CaptureError> {
-        let found = self.remote_for(timeout).find()?.filter(|found| found.head.content_type == CONTENT_TYPE);
-        Ok(found.map_or(End::Missing, |StreamInfo { head, .. }| End::At(head.incarnation, head.next)))
+        Ok(End::of(self.remote_for(timeout).find()?))
     }
 }
 

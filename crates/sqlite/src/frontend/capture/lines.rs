@@ -49,7 +49,9 @@ impl LineStream {
     }
 
     fn last_before<T: DeserializeOwned>(&self, head: &Head) -> Result<Option<T>> {
-        for tail_bytes in TAIL_BYTES {
+        // Each append is one line.
+        let last_line = self.remote.stream.backend().and_then(|bucket| bucket.append_ending_at(head.next));
+        for tail_bytes in last_line.map(|start| head.next.since(start)).into_iter().chain(TAIL_BYTES) {
             let from = Offset(head.next.0.saturating_sub(tail_bytes)).max(head.retained);
             let mut tail = Vec::new();
             let (mut at, mut has_gap) = (from, false);

@@ -3,7 +3,7 @@
 use super::access;
 use super::context::{Context, Options, Result};
 use super::offline;
-use super::run::handle::Capture;
+use super::run::handle::{Beginning, Capture};
 use super::setup::Setup;
 use super::start;
 use super::start::reconcile::Plan;
@@ -35,7 +35,9 @@ impl PendingStart {
             lock(&setup.new_directories).extend(parent.ancestors().take_while(|it| !it.exists()).map(Path::to_owned));
             access::create_directories(parent).map_err(BindError::io(&Layout::of(file)))?;
         }
-        let mut context = Context::new(file, options).with_setup(setup);
+        // A directory's start looks at its streams twice, and need not wait twice for a first upload that has stopped.
+        let abandoned = lock(&setup.abandoned).remove(file);
+        let mut context = Context { abandoned, ..Context::new(file, options).with_setup(setup) };
         let folder_lock = context.lock()?;
         let undo = Undo::before_start(&context);
         let prepared = offline::move_from_extension(&context, url).and_then(|()| start::prepare(&mut context, url));
@@ -47,6 +49,12 @@ impl PendingStart {
     #[must_use]
     pub fn exists(&self) -> bool {
         !matches!(self.prepared, Prepared::Absent)
+    }
+
+    /// Whether the file holds a database of which the stream has no commit yet.
+    #[must_use]
+    pub fn is_first_upload(&self) -> bool {
+        matches!(self.prepared, Prepared::Uncopied(_)) || offline::awaits_first_upload(&self.file)
     }
 
     /// Whether the file has changes that are set aside, because another machine has written to its stream.
@@ -76,7 +84,7 @@ impl PendingStart {
             Prepared::Declined(decided) => start::resume(&mut context, &url, Some(decided), may_claim),
             other => Ok(other),
         };
-        let (ready, started) = match (or_undo(prepared, &undo, &context)?, &context.setup) {
+        let (beginning, started) = match (or_undo(prepared, &undo, &context)?, &context.setup) {
             (Prepared::Declined(decided), _) => {
                 decided.abandon(&context);
                 return Ok(None);
@@ -86,10 +94,18 @@ impl PendingStart {
                 lock(&setup.abandoned).extend(context.abandoned.map(|stream| (file, stream)));
                 return Ok(None);
             }
-            (Prepared::Absent, _) => (None, Started::Empty),
-            (Prepared::Ready(ready, started), _) => (Some(*ready), started),
+            (Prepared::Absent, _) => (Beginning::Unopened, Started::Empty),
+            (Prepared::Uncopied(first_copy), _) => {
+                // That also records the transfer, which keeps another machine from starting empty.
+                if !may_claim() {
+                    undo.remove_folder(&context);
+                    return Ok(None);
+                }
+                (Beginning::Uncopied(first_copy), Started::Uploading)
+            }
+            (Prepared::Ready(ready, started), _) => (Beginning::Following(ready), started),
         };
-        let mut capture = Capture::run(context, &url, folder_lock, ready)?;
+        let mut capture = Capture::run(context, &url, folder_lock, beginning)?;
         capture.started = started;
         Ok(Some(capture))
     }

@@ -167,7 +167,7 @@ impl RemoteStream {
         if !matches!(answer.outcome, Outcome::Done(_)) {
             return Err(self.rejection(&answer));
         }
-        self.find()?.ok_or_else(|| StreamError::NotFound { url: self.url() })
+        self.find_recent()?.ok_or_else(|| StreamError::NotFound { url: self.url() })
     }
 
     /// Whether the stream holds a database. Fails if it holds anything else.
@@ -182,6 +182,10 @@ impl RemoteStream {
         }
         if head.next == Offset(0) {
             return Ok(false);
+        }
+        // No other application appends to a stream in a bucket, where the check would take up to three requests.
+        if !self.transport().has_server {
+            return Ok(true);
         }
         let chunk = match self.read_unless_corrupt(Offset(0), 4 << 10, head.incarnation, 1) {
             Err(StreamError::Retained { .. }) => return Ok(true),

@@ -416,7 +416,10 @@ impl<'a> Source<'a> {
                 return Ok((bytes, at >= end));
             }
             let started = Instant::now();
-            let Some(chunk) = reads.read(at, read_bytes)? else {
+            // A bucket would list its objects again for a read beyond the known end.
+            let stops_at_end = !self.remote.transport().is_prompt && at < end;
+            let Some(chunk) = reads.read(at, if stops_at_end { read_bytes.min(end.since(at)) } else { read_bytes })?
+            else {
                 corrupt_at = Some(at);
                 return Ok((Bytes::new(), true));
             };
@@ -425,7 +428,7 @@ impl<'a> Source<'a> {
                 cache.write(at, &chunk.body).map_err(BindError::Io)?;
             }
             at = chunk.next;
-            has_more = !chunk.body.is_empty() && !chunk.up_to_date;
+            has_more = !chunk.body.is_empty() && !chunk.up_to_date && !(stops_at_end && at >= end);
             Ok((chunk.body.clone(), !has_more || at >= end))
         };
         prefetched(fetch, |bytes| {

@@ -122,17 +122,31 @@ fn restart_reads_beside_its_probe_and_claims_after_it() {
     let machine = Machine::with_bucket(&bucket);
     machine.sql("app.db", CREATE).ok();
     let restart = || drop(machine.gated("app.db").capture.stop());
-    let independent = r"/\.conditions-|/writer/root|é/\.protect/root|/app/_\d+/log";
+    let independent = r"/\.conditions-|/writer/_\d+/log|é/\.protect/root|/app/_\d+/log";
     let all = requests(&bucket, || assert_together(&bucket, independent, 4, restart));
     let probe_end = all.iter().rposition(|(line, ..)| line.contains("/.conditions-")).unwrap();
     assert!(!all.iter().any(|(line, ..)| is_race(line)), "{all:#?}");
     let claim = all.iter().position(|(line, ..)| line.starts_with("PUT") && line.ends_with("/app/root")).unwrap();
     assert!(probe_end < claim, "{all:#?}");
     assert!(!bucket.control(json!({}))["objects"].to_string().contains("/probe-"));
-    // The key, the listing, the first bytes, and on a slow machine the mirror's position and the replicator's.
+    // The key, the listing, and on a slow machine the mirror's position and the replicator's.
     let root_reads = all[..claim].iter().filter(|(line, ..)| line.ends_with("/app/root")).count();
-    assert!(root_reads <= 7, "{all:#?}");
-    assert_together(&bucket, "PUT .*/app/root|/file-access/root", 2, restart);
+    assert!(root_reads <= 6, "{all:#?}");
+    assert_together(&bucket, "/writer/root|/app/root", 2, restart);
+    assert_together(&bucket, r"PUT .*/app/root|/file-access/root|/app/_\d+/log/0{16}$", 3, restart);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn directory_is_listed_beside_the_probe_and_again_after_the_claim() {
+    let bucket = StrictBucket::start();
+    let machine = Machine::with_bucket(&bucket);
+    machine.run(&["protect", "URL", "data/", "--", SHELL, "data/a.db", CREATE]).ok();
+    let restart = || drop(machine.gated("data/").capture.stop());
+    let independent = r"/\.conditions-passed|/\.protect/_\d+/log|/a\.db/root";
+    let all = requests(&bucket, || assert_together(&bucket, independent, 3, restart));
+    let claim = all.iter().position(|(line, ..)| line.starts_with("PUT") && line.contains("/.protect/_")).unwrap();
+    assert!(all[claim..].iter().any(|(line, ..)| line.contains("delimiter")), "{all:#?}");
 }
 
 #[test]

@@ -26,8 +26,8 @@ pub(super) use index::Index;
 pub(super) use mark::Mark;
 pub(super) use reader::Depth;
 pub(super) use slots::Slots;
-pub(super) use state::{Connections, StrayWriter};
 pub(super) use state::{Changes, Ending, Stray};
+pub(super) use state::{Connections, StrayWriter};
 pub(super) use view::View;
 
 use super::platform::os::{Access, EXCLUSIVE, Identity};

@@ -7,6 +7,7 @@ pub(super) mod copying;
 mod decision;
 mod download;
 mod examine;
+pub(super) mod first_copy;
 pub(super) mod install;
 mod lost_end;
 pub(super) mod rebuild;
@@ -27,15 +28,16 @@ use super::recovery;
 use crate::formats::meta::Meta;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
-use crate::local::outbox::detect::may_have_outbox;
 use crate::remote::handover;
 use crate::remote::replicator::StreamError;
 use decision::{Decision, Facts, MirrorState, Refusal, Stream, decide};
 use examine::Reads;
+use first_copy::FirstCopy;
 use highwater_client::StreamUrl;
 use highwater_client::code::{Code, Coded as _};
 use install::Replacement;
 use rebuild::Retired;
+use std::thread::Builder;
 use std::time::Instant;
 use stream::CatchUp;
 
@@ -59,6 +61,8 @@ pub enum Started {
 pub(crate) enum Prepared {
     /// There is no database yet. The application creates it, because some skip their setup if the file exists.
     Absent,
+    /// The database is large, and its stream has nothing of it.
+    Uncopied(FirstCopy),
     Ready(Box<(Mirror, Image)>, Started),
     /// The caller did not allow the claim.
     Declined(Box<Decided>),
@@ -199,8 +203,14 @@ impl Start<'_> {
             Decision::Create => return Ok(Next::Done(Prepared::Absent)),
             Decision::Refuse(refusal) => return Err(self.refuse(survey, refusal)),
             Decision::Upload => {
-                let source = recovery::open_at_start(context)?;
-                let has_commit = source.map_or(Ok(false), |source| rebuild::upload(context, self.url, &source))?;
+                let Some(source) = recovery::open_at_start(context)? else { return Ok(Next::Done(Prepared::Absent)) };
+                // A retired mirror is deleted only if the new one is known to have its last commit.
+                if self.retired.is_none()
+                    && let Some(first_copy) = FirstCopy::prepare(context, self.url, &source)?
+                {
+                    return Ok(Next::Done(Prepared::Uncopied(first_copy)));
+                }
+                let has_commit = rebuild::upload(context, self.url, &source, context.abandoned.as_ref())?;
                 if !has_commit {
                     return Ok(Next::Done(Prepared::Absent));
                 }
@@ -332,16 +342,13 @@ impl Start<'_> {
         let is_claimed = std::thread::scope(|scope| {
             if is_reachable && context.setup.as_ref().is_some_and(|setup| setup.has_responded) {
                 // Without a thread, the record is read when it is needed.
-                drop(
-                    std::thread::Builder::new().spawn_scoped(scope, || access::read_ahead(context, &meta.binding.url)),
-                );
+                drop(Builder::new().spawn_scoped(scope, || access::read_ahead(context, &meta.binding.url)));
+                drop(Builder::new().spawn_scoped(scope, || stream::check_first_object(context, meta)));
             }
             stream::claim(context, &mirror, is_reachable)
         });
         if is_claimed {
-            if may_have_outbox(&*mirror.engine.database(), meta.binding.page_size).unwrap_or(false) {
-                context.notice("outbox: its jobs stay in their table, because only the extension sends them");
-            }
+            mirror.warn_of_outbox();
             let restores = matches!(plan, reconcile::Plan::Replace(_));
             let image = reconcile::apply(context, &mirror, plan)?;
             let started = if meta.acknowledged_lsn == 0 {

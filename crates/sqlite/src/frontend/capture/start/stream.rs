@@ -17,6 +17,7 @@ use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::replicator::retry::Deadline;
 use crate::remote::replicator::threads::Pool;
 use crate::remote::restore::{RestoreMode, RestoreProgress, restore_as};
+use highwater_base::Offset;
 use highwater_client::code::{Class, Code, Coded as _};
 use std::time::{Duration, Instant};
 
@@ -177,6 +178,21 @@ fn has_unrecorded_claim(context: &Context, mirror: &Mirror) -> bool {
         Ok(has_grown && !handover::has_other_writer(&remote, &meta, &recovery)?)
     };
     check().unwrap_or(false)
+}
+
+/// Reads a bucket's first object, which no listing shows to be corrupt. The process remembers such damage, and then
+/// confirms nothing until a snapshot has repaired it.
+pub(super) fn check_first_object(context: &Context, Meta { binding, stream_end, .. }: &Meta) {
+    let Ok(remote) = RemoteStream::new(&binding.url, context.client()) else { return };
+    if *stream_end > Offset(0) {
+        // Retention may have dropped it, and the claim reports an outage.
+        drop(remote.until(Some(Instant::now())).read_unless_corrupt(
+            Offset(0),
+            HEADER_BYTES as u64,
+            binding.incarnation,
+            1,
+        ));
+    }
 }
 
 /// Returns `false` if the mirror has to catch up again. Without a server, the replicator claims later; if another

@@ -116,6 +116,8 @@ impl Machine {
         }
         // Retention removed the first bytes, but this incarnation holds our commits.
         self.opening_seen |= head.retained > Offset(0);
+        // No other application appends to a stream in a bucket.
+        self.opening_seen |= !self.transport.has_server;
         if let Some(probe) = self.probe.take() {
             match probe.fallback_error {
                 Some(fallback_error) => self.block(Condition::Rejected, fallback_error, None, environment),

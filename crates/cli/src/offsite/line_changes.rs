@@ -47,14 +47,15 @@ pub fn report(
             other.id()
         );
     }
-    if !changes.is_empty() {
+    let unsettled = Vec::from_iter(changes.iter().filter(|change| !change.is_settled));
+    if !unsettled.is_empty() {
         eprintln!(
             "highwater: warning: the line of writes changed before the restore point {}. If the server that wrote it is \
              a copy, such as staging, restore the original's last point instead",
             chosen.id()
         );
     }
-    for LineChange { last, at, cause, .. } in changes.iter().take(EXPLAINED_MAX) {
+    for LineChange { last, at, cause, .. } in unsettled.iter().take(EXPLAINED_MAX) {
         // Each deploy of a container changes the host, so a rollback must stand out.
         let disk = if *cause == Cause::Host && last.kind == Kind::Kept { ", possibly on an older disk" } else { "" };
         eprintln!(
@@ -66,7 +67,7 @@ pub fn report(
             last.id()
         );
     }
-    for LineChange { last, at, cause, .. } in changes.iter().skip(EXPLAINED_MAX) {
+    for LineChange { last, at, cause, .. } in unsettled.iter().skip(EXPLAINED_MAX) {
         eprintln!(
             "highwater: it also changed at {} ({}), after --point {}",
             output::time(at.0),

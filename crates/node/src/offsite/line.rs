@@ -100,7 +100,25 @@ pub(super) fn parent_marker(writer: Writer, parent: Line) -> String {
 
 /// The writer whose line this one continues.
 pub(super) fn parent(writer: Writer, markers: &BTreeSet<String>) -> Option<Writer> {
-    let line = suffixes(markers, parent_prefix(writer)).find_map(|line| u32::from_str_radix(line, 16).ok())?;
+    named_line(writer, parent_prefix(writer), markers)
+}
+
+fn rollback_prefix(writer: Writer) -> String {
+    format!("{}-rollback-", writer.line.marker(writer.history))
+}
+
+/// The name of the marker which says that a line became the owner without all writes of the owner's line `replaced`.
+pub(super) fn rollback_marker(writer: Writer, replaced: Line) -> String {
+    format!("{}{:05x}", rollback_prefix(writer), replaced.0)
+}
+
+/// The writer that such a marker names.
+pub(super) fn rolled_back_by(writer: Writer, markers: &BTreeSet<String>) -> Option<Writer> {
+    named_line(writer, rollback_prefix(writer), markers)
+}
+
+fn named_line(writer: Writer, prefix: String, markers: &BTreeSet<String>) -> Option<Writer> {
+    let line = suffixes(markers, prefix).find_map(|line| u32::from_str_radix(line, 16).ok())?;
     Some(Writer { line: Line(line), ..writer })
 }
 

@@ -60,6 +60,9 @@ pub struct LineChange {
     pub at: Millis,
     /// What happened.
     pub cause: Cause,
+    /// Whether the operator has since run `backup take-over`, which settles that the chosen point is no copy's.
+    #[doc(hidden)]
+    pub is_settled: bool,
 }
 
 /// The changes before the point `chosen`, newest first. `points` are all of the bucket.
@@ -135,7 +138,11 @@ fn find(points: &[Point], arrivals: &[Arrival], chosen: &Point) -> Vec<LineChang
     let mut changes = BTreeMap::new();
     for last in points {
         if let Some((cause, at)) = change_after(last) {
-            changes.insert((last.run.history, last.number, last.run), LineChange { last: *last, at, cause });
+            let takeover = last.past.claim.and_then(|claim| claim.next_takeover);
+            let is_settled = !chosen.is_second()
+                && takeover.zip(chosen.past.claim).is_some_and(|(takeover, own)| takeover <= own.number);
+            changes
+                .insert((last.run.history, last.number, last.run), LineChange { last: *last, at, cause, is_settled });
         }
     }
     changes.into_values().rev().collect()

@@ -68,6 +68,23 @@ impl Listing {
         lines.take(self.markers.len()).any(|line| line == ancestor)
     }
 
+    /// The owner that `writer` replaced although it lacked some of its writes.
+    pub(crate) fn rolled_back_by(&self, writer: Writer) -> Option<Writer> {
+        line::rolled_back_by(writer, &self.markers)
+    }
+
+    /// This writer, and then each one that the last has rolled back or continued.
+    pub(crate) fn predecessors(&self, writer: Writer) -> impl Iterator<Item = Writer> {
+        let before = |writer: &Writer| self.rolled_back_by(*writer).or_else(|| line::parent(*writer, &self.markers));
+        std::iter::successors(Some(writer), before).take(self.markers.len())
+    }
+
+    /// Whether two disks with the same identity may have written from one place.
+    pub(crate) fn may_have_clones(&self) -> bool {
+        let has_rollback = self.records.keys().any(|writer| self.rolled_back_by(*writer).is_some());
+        has_rollback || !branch::tips_and_rollbacks(&self.points).is_empty()
+    }
+
     /// The retention that a line's server asked for. A line without one gets the longest of any server.
     pub fn keep_ms_of(&self, writer: Writer) -> u64 {
         let noted = |writer: &Writer| line::keep_ms(*writer, &self.markers);

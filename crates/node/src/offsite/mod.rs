@@ -31,6 +31,7 @@ mod point;
 mod record;
 mod restore;
 mod retention;
+mod rollback;
 mod round;
 mod scrub;
 mod service;

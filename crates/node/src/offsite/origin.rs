@@ -27,16 +27,54 @@ pub(super) fn find_left_out_line(
         return Ok(Some(head));
     }
     let Some(owners_head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(None) };
+    find_own_branch(bucket, left_out_heads(listing, heads, &owner), owners_head, source)
+}
+
+/// The heads that a restore leaves out, and that may have writes which the owner lacks.
+pub(super) fn left_out_heads<'a>(
+    listing: &Listing,
+    heads: &'a [Point],
+    owner: &Record,
+) -> impl Iterator<Item = &'a Point> {
     // The owner has all writes of the lines that it continued without a rollback, so their indexes need no download.
     let is_continued = |head: &Point| {
         head.line_ended_at.is_some() && head.kind != Kind::Kept && listing.descends_from(owner.writer, head.writer())
     };
-    for head in heads.iter().rev().filter(|head| head.is_left_out_by(&owner) && !is_continued(head)) {
+    heads.iter().rev().filter(move |head| head.is_left_out_by(owner) && !is_continued(head))
+}
+
+/// The first of these heads that the server comes from, and the owner does not.
+fn find_own_branch<'a>(
+    bucket: &Bucket,
+    heads: impl Iterator<Item = &'a Point>,
+    owners_head: &Point,
+    source: &mut dyn Source,
+) -> Result<Option<Point>, Error> {
+    for head in heads {
         if is_only_heir(bucket, head, owners_head, source)? {
             return Ok(Some(*head));
         }
     }
     Ok(None)
+}
+
+/// The head of the owner's line, if that is one of these.
+pub(super) fn find_owners_head(listing: &Listing, heads: &[Point]) -> Option<Point> {
+    let owner = owner_record(&listing.points)?;
+    heads.iter().copied().find(|head| head.writer() == owner.writer)
+}
+
+/// The head of a line that was rolled back, if the server has the writes that were dropped.
+pub(super) fn find_rolled_back_line(
+    bucket: &Bucket,
+    listing: &Listing,
+    heads: &[Point],
+    source: &mut dyn Source,
+) -> Result<Option<Point>, Error> {
+    let Some(owner) = owner_record(&listing.points) else { return Ok(None) };
+    let Some(owners_head) = find_owners_head(listing, heads) else { return Ok(None) };
+    let is_candidate = |head: &&Point| head.kind == Kind::Kept && **head != owners_head && !head.is_left_out_by(&owner);
+    find_own_branch(bucket, heads.iter().rev().filter(is_candidate), &owners_head, source)
 }
 
 /// The head of the last line of the server's data directory, if a restore leaves out all of that directory's lines.
@@ -91,18 +129,34 @@ pub(super) fn find_stopped_line(
     path: u64,
     source: &mut dyn Source,
 ) -> Result<Option<Point>, Error> {
-    let Some(owner) = owner_record(&listing.points) else { return Ok(None) };
-    let Some(owners_head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(None) };
+    let Some(owners_head) = find_owners_head(listing, heads) else { return Ok(None) };
     let has_stopped = |head: &Point| listing.has_marker(&line::stop_marker(head, path));
-    if has_stopped(owners_head) {
-        return Ok(Some(*owners_head));
+    if has_stopped(&owners_head) {
+        return Ok(Some(owners_head));
     }
-    for head in heads.iter().rev().filter(|head| head.kind == Kind::Kept && has_stopped(head)) {
-        if is_only_heir(bucket, head, owners_head, source)? {
-            return Ok(Some(*head));
-        }
+    let kept = heads.iter().rev().filter(|head| head.kind == Kind::Kept && has_stopped(head));
+    find_own_branch(bucket, kept, &owners_head, source)
+}
+
+/// Whether a single server lacks writes of `home`, the head of a line with its host and its data directory. It is then a
+/// volume that was rolled back, or a disk clone.
+pub(super) fn is_behind_own_line(
+    bucket: &Bucket,
+    listing: &Listing,
+    home: &Point,
+    source: &mut dyn Source,
+) -> Result<bool, Error> {
+    let is_eligible = |owner: Record| owner.writer.history == home.run.history && !home.is_left_out_by(&owner);
+    // The head of a line with branches may be a clone's, so lacking its writes says nothing against this server.
+    let has_branches = branch::tips(&listing.points).iter().any(|tip| tip.is_in_line_of(&home.run));
+    if !home.is_of_single_server() || !owner_record(&listing.points).is_some_and(is_eligible) || has_branches {
+        return Ok(false);
     }
-    Ok(None)
+    match compare(bucket, home, source) {
+        // Most such starts are restarts, which must not wait for a partition that is down.
+        Err(Error::Partition { .. }) => Ok(false),
+        writes => Ok(writes? == Writes::Lacking),
+    }
 }
 
 /// Whether the server was rolled back from the owner's point `last`, and has since added points to that line with a

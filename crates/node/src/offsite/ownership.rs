@@ -5,7 +5,8 @@
 //! it and its successor are clusters.
 //!
 //! A single server's line also belongs to one data directory. Another directory on its host may be a rollback or a copy,
-//! so it succeeds that line with one of its own. Once the owner has recorded its stop, the same path is enough for that.
+//! so it succeeds that line with one of its own, as does an older disk. Once the owner has recorded its stop, the same
+//! path is enough for that. The replaced owner can [disprove](super::rollback) such a rollback.
 
 use super::branch;
 use super::bucket::{Bucket, POINTS};
@@ -16,11 +17,12 @@ use super::hosts;
 use super::line;
 use super::listing::Listing;
 use super::origin::{
-    find_last_own_line, find_left_out_line, find_line_before_upgrade, find_line_of_directory, find_stopped_line,
-    is_rolled_back_from_stop,
+    find_last_own_line, find_left_out_line, find_line_before_upgrade, find_line_of_directory, find_owners_head,
+    find_rolled_back_line, find_stopped_line, is_behind_own_line, is_rolled_back_from_stop,
 };
 use super::point::{Kind, Point, Run, owner_record};
 use super::record::{Reason, Record};
+use super::rollback;
 use super::source::{Source, salt};
 use super::writer::{Line, Writer, history_name};
 use crate::api::offsite::History;
@@ -36,6 +38,16 @@ pub(super) enum Occasion {
     /// The same, after a partition has been unavailable for longer than a start takes.
     Overdue,
     Takeover,
+}
+
+impl Occasion {
+    /// A partition that stays down must not stop the backup of the others, so what it hides counts as not found.
+    fn unless_overdue<T: Default>(self, found: Result<T, Error>) -> Result<T, Error> {
+        match found {
+            Err(Error::Partition { .. }) if self != Self::Term => Ok(T::default()),
+            found => found,
+        }
+    }
 }
 
 /// Where a run begins.
@@ -77,11 +89,7 @@ pub(super) fn settle(
     heads.sort_by_key(|head| (head.line_ended_at.is_none(), !head.is_second(), head.order()));
     let home = find_home(bucket, listing, &heads, source)?;
     let is_new_directory = home.is_some_and(|home| is_of_other_directory(listing, &home, source));
-    // A partition that stays down must not stop the backup of the others.
-    let unless_overdue = |found| match found {
-        Err(Error::Partition { .. }) if occasion != Occasion::Term => Ok(None),
-        found => found,
-    };
+    let unless_overdue = |found| occasion.unless_overdue(found);
     let replaced = unless_overdue(find_line_of_replaced_clone(bucket, listing, &heads, source))?;
     if occasion == Occasion::Takeover {
         // A record names a line, so it can choose between two clones only if one leaves theirs.
@@ -111,6 +119,11 @@ pub(super) fn settle(
     if let Some(head) = unless_overdue(left_out)? {
         return record_move(bucket, listing, &heads, None, vec![head], source);
     }
+    let is_behind = match home {
+        Some(home) if is_new_directory => occasion.unless_overdue(lacks_writes(bucket, &home, source))?,
+        Some(home) if is_single => is_behind_own_line(bucket, listing, &home, source)?,
+        _ => false,
+    };
     // All lines have ended if a restore has replaced them, or the last one's successor has yet to write a point.
     let is_live = |head: &Point| head.line_ended_at.is_none() || *head == newest;
     let mut continued = Vec::new();
@@ -124,7 +137,8 @@ pub(super) fn settle(
             writes => writes?,
         };
         let has_writes = writes == Writes::All || (writes == Writes::Unknown && passes_without_proof);
-        if has_writes && !has_left_behind(bucket, home, head, source)? {
+        // Having the writes of a second writer does not make a move of a rollback.
+        if has_writes && !(is_behind && head.is_second()) && !has_left_behind(bucket, home, head, source)? {
             continued.push(*head);
         }
     }
@@ -132,6 +146,11 @@ pub(super) fn settle(
         continued.extend(unless_overdue(find_line_of_directory(bucket, listing, &heads, source))?);
     }
     if !continued.is_empty() {
+        if is_behind {
+            // The line in this place ends, but the new one does not come from it.
+            continued.splice(..0, home.filter(|home| home.line_ended_at.is_none() && !home.is_second()));
+            return record_move(bucket, listing, &heads, None, continued, source);
+        }
         return record_move(bucket, listing, &heads, home, continued, source);
     }
     if is_on_new_host
@@ -141,16 +160,15 @@ pub(super) fn settle(
         && let Some(head) = unless_overdue(find_stopped_line(bucket, listing, &heads, path, source))?
     {
         keep(bucket, &head, source)?;
-        return record_move(bucket, listing, &heads, None, vec![head], source);
+        return record_rollback(bucket, listing, &heads, head, occasion, source);
     }
     // The owner's data was never on such a host, so older files there are a copy and no rollback.
     let is_beside_owner = |home: &Point| {
         find_successor(listing, &heads, home).is_some_and(|owner| !listing.descends_from(owner.writer(), home.writer()))
     };
     let home = home.filter(|home| !(is_single && is_new_directory && is_beside_owner(home)));
-    if is_new_directory && let Some(home) = home {
-        // A rollback in place may lack writes. If this is a copy instead, the original revives its line.
-        return record_move(bucket, listing, &heads, None, vec![home], source);
+    if let Some(home) = home.filter(|_| is_new_directory || is_behind) {
+        return record_rollback(bucket, listing, &heads, home, occasion, source);
     }
     if let Some(home) = home
         && let Some(successor) = find_successor(listing, &heads, &home)
@@ -194,10 +212,10 @@ fn find_line_of_replaced_clone(
 ) -> Result<Option<Point>, Error> {
     let Some(owner) = owner_record(&listing.points) else { return Ok(None) };
     let Some(owners_head) = heads.iter().find(|head| head.writer() == owner.writer) else { return Ok(None) };
-    let tips = branch::tips_and_rollbacks(&listing.points);
-    if tips.is_empty() {
+    if !listing.may_have_clones() {
         return Ok(None);
     }
+    let tips = branch::tips_and_rollbacks(&listing.points);
     for head in heads.iter().rev().filter(|head| head.is_left_out_by(&owner)) {
         if find_last_in_place(bucket, &[*head], source)?.is_none() || is_of_other_directory(listing, head, source) {
             continue;
@@ -236,6 +254,38 @@ fn has_left_behind(
     source: &mut dyn Source,
 ) -> Result<bool, Error> {
     home.map_or(Ok(false), |home| is_only_heir(bucket, &home, other, source))
+}
+
+fn lacks_writes(bucket: &Bucket, point: &Point, source: &mut dyn Source) -> Result<bool, Error> {
+    Ok(compare(bucket, point, source)? == Writes::Lacking)
+}
+
+/// Begins a line after `base`, whose place the server has taken, and records whether it lacks writes of the owner.
+fn record_rollback(
+    bucket: &Bucket,
+    listing: &Listing,
+    heads: &[Point],
+    base: Point,
+    occasion: Occasion,
+    source: &mut dyn Source,
+) -> Result<Start, Error> {
+    // An original that returns lacks the writes of its copy, and must not pass for the rollback.
+    if let Some(head) = occasion.unless_overdue(find_rolled_back_line(bucket, listing, heads, source))? {
+        return record_move(bucket, listing, heads, None, vec![head], source);
+    }
+    let mut replaced = None;
+    if let Some(head) = find_owners_head(listing, heads)
+        && occasion.unless_overdue(lacks_writes(bucket, &head, source))?
+    {
+        keep(bucket, &head, source)?;
+        replaced = Some(head.run.line);
+    }
+    let start = record_move(bucket, listing, heads, None, vec![base], source)?;
+    if let Some(replaced) = replaced.filter(|_| start.line != base.run.line) {
+        let writer = Writer { line: start.line, ..base.writer() };
+        bucket.put_markers(POINTS, [line::rollback_marker(writer, replaced)])?;
+    }
+    Ok(start)
 }
 
 /// Begins a line after the `continued` ones, and ends those.
@@ -319,10 +369,7 @@ pub(super) fn is_rollback(
     source: &mut dyn Source,
 ) -> Result<bool, Error> {
     let Some(path) = single_host(source).and(path(source)) else { return Ok(false) };
-    match is_rolled_back_from_stop(bucket, listing, last, path, source) {
-        Err(Error::Partition { .. }) if occasion != Occasion::Term => Ok(false),
-        found => found,
-    }
+    occasion.unless_overdue(is_rolled_back_from_stop(bucket, listing, last, path, source))
 }
 
 /// Records the single server whose host a release without records has noted, and returns whether it did. The first server
@@ -357,7 +404,7 @@ pub(super) fn adopt(bucket: &Bucket, listing: &Listing, own: Writer, source: &dy
     Ok(is_owner)
 }
 
-/// The markers that correct what the listing says about a running server, whose newest point is `newest`.
+/// The markers and records that correct what the listing says about a running server, whose newest point is `newest`.
 pub(super) fn corrections(listing: &Listing, run: &Run, newest: Option<Point>, is_cluster: bool) -> Vec<String> {
     let mut markers = branch::missing_markers(&listing.points, run.writer());
     if is_cluster && listing.records.get(&run.writer()).is_some_and(|record| !record.is_cluster) {
@@ -371,6 +418,7 @@ pub(super) fn corrections(listing: &Listing, run: &Run, newest: Option<Point>, i
     {
         markers.push(line::running_marker(head, ended_at));
     }
+    markers.extend(rollback::demotions(listing, run.writer()));
     markers
 }
 
@@ -468,7 +516,7 @@ fn is_of_other_directory(listing: &Listing, point: &Point, source: &dyn Source) 
 fn find_home(bucket: &Bucket, listing: &Listing, heads: &[Point], source: &dyn Source) -> Result<Option<Point>, Error> {
     let mut ranked = heads.to_vec();
     if let Some(owner) = owner_record(&listing.points)
-        && !branch::tips_and_rollbacks(&listing.points).is_empty()
+        && listing.may_have_clones()
     {
         // A replaced clone goes on writing from the same place.
         ranked.sort_by_key(|head| !head.is_left_out_by(&owner));

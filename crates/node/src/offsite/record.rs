@@ -10,14 +10,15 @@ use highwater_base::Millis;
 /// Why a record was written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reason {
-    /// The writer backs up beside the owner. This is the only record that does not make it the owner.
+    /// The writer backs up beside the owner. This is the only record that does not make it the owner, and it voids the
+    /// writer's earlier ones.
     Second,
     /// The backup was new, or no record named the server whose points a restore took.
     First,
     /// The writer is the first server after a restore.
     Restore,
     /// The writer runs somewhere else than its predecessor, and has all of that one's writes or was the owner before it.
-    /// Or it is another data directory on that one's host, or has the path at which that one stopped.
+    /// Or it is another data directory or an older disk on that one's host, or has the path at which that one stopped.
     Move,
     /// The operator ran `backup take-over`.
     Takeover,

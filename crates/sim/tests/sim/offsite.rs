@@ -45,6 +45,7 @@ fn default_restore_never_returns_a_copy_of_a_cluster_that_wrote_later() {
             "a container was rolled back",
             "a single server was copied",
             "a file copy ran with the original's host",
+            "an older copy ran in the original's place",
             "a snapshot from before a deploy ran",
             "a test restore ran beside its original",
         ],

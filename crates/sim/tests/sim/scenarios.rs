@@ -92,7 +92,7 @@ scenarios! {
     QUEUE_IMPAIRMENTS: cluster::run_impaired::<Queues>, cluster_seeds(4);
     STREAM_SLOW_LINKS: cluster::run_slow_links::<Streams, NEWEST>, cluster_seeds(4);
     QUEUE_SLOW_LINKS: cluster::run_slow_links::<Queues, NEWEST>, cluster_seeds(2);
-    OFFSITE_CLONES: cluster::run_offsite_clones, cluster_seeds(24);
+    OFFSITE_CLONES: cluster::run_offsite_clones, cluster_seeds(26);
     OFFSITE: cluster::run_offsite, cluster_seeds(17);
     PDS_FAULTS: cluster::run::<Pds>, cluster_seeds(1);
     PDS_IMPAIRMENTS: cluster::run_impaired::<Pds>, cluster_seeds(1);

@@ -100,13 +100,19 @@ impl Rounds {
             self.packer.flush()?;
         }
         self.copies.retain(|name, _| manifest.parts.contains_key(name));
+        let is_first = !self.has_written();
         self.point = Some(Point { bytes, ..point });
         self.manifest = manifest;
         self.usage = usage;
         self.is_manifest_lost = false;
         self.packer.sparse.clear();
         self.newer_manual_points.clear();
-        self.end_manual_points(&older_manual_points, &point)
+        self.end_manual_points(&older_manual_points, &point)?;
+        // A record takes effect with its writer's first point, so the status from before it is out of date.
+        if is_first && self.is_shared {
+            self.audit_points(source)?;
+        }
+        Ok(())
     }
 
     /// Begins a new run if the next point, at `time`, lacks a database that the newest one has. The last point of a run

@@ -16,7 +16,10 @@ use std::sync::Arc;
 /// The first invariant that broke.
 pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>> {
     let run = |cluster: &mut Cluster, _: &mut NoClients| {
-        let case = seed / 2 % 12;
+        let case = seed / 2 % 13;
+        if case == 12 {
+            return older_copy_in_place(cluster, true);
+        }
         if case == 11 {
             return older_disk_in_a_container(cluster, seed.is_multiple_of(2));
         }
@@ -32,7 +35,11 @@ pub fn run_offsite_clones(seed: u64, print: bool) -> Result<Report, Box<Failure>
             return disk_clone_in_place(cluster);
         }
         if case == 8 {
-            return file_copy_on_same_host(cluster, seed.is_multiple_of(2));
+            return if seed.is_multiple_of(2) {
+                file_copy_on_same_host(cluster)
+            } else {
+                older_copy_in_place(cluster, false)
+            };
         }
         if case == 7 {
             return snapshot_before_deploy(cluster, seed.is_multiple_of(2));
@@ -101,14 +108,37 @@ fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
     take_back(&mut original, &mut copy)
 }
 
-/// A copy of the files runs with the original's host name and path. It passes for a move or a rollback at first.
-fn file_copy_on_same_host(cluster: &mut Cluster, is_complete: bool) -> Checked {
+/// An older copy runs with the original's host name and path. It passes for a rollback until the idle original notices.
+fn older_copy_in_place(cluster: &mut Cluster, is_disk_clone: bool) -> Checked {
     cluster.size = 1;
     let mut original = production(cluster)?;
     let mut cloned = clone_volumes(original.cluster);
-    if !is_complete {
-        original.pass_days(1)?;
+    original.pass_days(1)?;
+    original.take_over()?;
+    let mut copy = in_place_of(&original, &mut cloned);
+    if !is_disk_clone {
+        copy.directory += 1;
     }
+    copy.pass_days(1)?;
+    check_restore_names(&original)?;
+    notice(&mut original, &mut copy)?;
+    check_restore_names_clone(&original, &copy)?;
+    for host in ["production", "staging"] {
+        copy.host = Some(host);
+        restart_after(&mut copy, &original)?;
+        check_restore_follows(&original, &copy)?;
+        restart_after(&mut original, &copy)?;
+        check_restore_follows(&original, &copy)?;
+    }
+    original.cluster.trace.count("an older copy ran in the original's place");
+    take_back(&mut original, &mut copy)
+}
+
+/// A complete copy of the files runs with the original's host name and path. It passes for a move.
+fn file_copy_on_same_host(cluster: &mut Cluster) -> Checked {
+    cluster.size = 1;
+    let mut original = production(cluster)?;
+    let mut cloned = clone_volumes(original.cluster);
     let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
     copy.host = original.host;
     copy.directory += 1;
@@ -199,6 +229,9 @@ fn older_disk_in_a_container(cluster: &mut Cluster, has_stopped: bool) -> Checke
         // It was a copy after all.
         original.host = Some("third:/data");
         restart_after(&mut original, &copy)?;
+        check_restore_names_clone(&original, &copy)?;
+        copy.host = Some("second, deployed again:/data");
+        restart_after(&mut copy, &original)?;
     }
     check_restore_follows(&original, &copy)?;
     notice(&mut original, &mut copy)?;
@@ -220,6 +253,10 @@ fn disk_clone_in_place(cluster: &mut Cluster) -> Checked {
     check_restore_names_clone(&copy, &original)?;
     original.take_over()?;
     original.check_default_point()?;
+    let status = original.step()?;
+    hold(Invariant::StatusIsHonest, status.is_some_and(|status| !status.shared), || {
+        "the clone is still reported after the takeover".to_owned()
+    })?;
     check_shared(&mut original, false)?;
     // The takeover holds whether or not the clone lacks a write of the owner.
     for _ in 0..2 {

@@ -148,6 +148,29 @@ fn rollback_in_place_under_a_new_host_name_needs_no_command() {
     assert_restores_beside(&bucket, "old new", "old real stale");
 }
 
+/// Regression: the copy passed for a rollback during a deploy, and became the owner again at each of its own.
+#[test]
+fn older_copy_stays_a_second_writer_once_the_original_has_returned() {
+    for (is_disk_clone, has_new_host_names) in [(false, true), (true, true), (true, false)] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [mut server, other] = with_older_copy(&bucket);
+        if is_disk_clone {
+            fs::remove_file(other.data.join("cluster")).expect("removed");
+            fs::hard_link(server.data.join("cluster"), other.data.join("cluster")).expect("linked");
+        }
+        for note in ["test", " too", " again"] {
+            if has_new_host_names {
+                change_host_name(&bucket);
+            }
+            swap_volume(&mut server, &other.data);
+            append_and_wait(&base(&server), note);
+            server.terminate();
+        }
+        assert_restores_beside(&bucket, "old real too", "old test again");
+    }
+}
+
 /// Regression: the line of a deleted staging copy made every later rollback a second writer.
 #[test]
 fn rollback_under_a_new_host_name_needs_no_command_beside_a_second_writer() {

@@ -79,7 +79,9 @@ fn takeover_outlasts_the_deploys_of_both_servers() {
     staging.restart();
     append_and_wait(&base(&staging), " again");
     let mut expected = "old ".to_owned();
-    assert_eq!(restore(&bucket).1, expected);
+    let (output, notes) = restore(&bucket);
+    assert_eq!(notes, expected);
+    assert!(!output.stderr.contains("the line of writes changed"), "{}", output.stderr);
     for _ in 0..2 {
         production.terminate();
         staging.terminate();

@@ -94,7 +94,14 @@ fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String>
         upload_backup(bucket, &OsDisk::new(), folder, &faults, taken.may_lack_jobs, &mut SystemRandom, &mut report)
             .map_err(offsite::failure)?;
     drop(progress);
-    if bucket.points().is_ok_and(|points| matches!(choose(&points, None), Err(OffsiteError::Ambiguous(_)))) {
+    let points = bucket.points().unwrap_or_default();
+    if points.iter().any(|point| point.id() == id && point.is_second()) {
+        eprintln!(
+            "highwater: the bucket's owner is another server, or has writes that this backup lacks. A restore takes this \
+             backup only with --point {id}. If this is the real server, start it with `offsite` and run \
+             `highwater backup take-over`"
+        );
+    } else if matches!(choose(&points, None), Err(OffsiteError::Ambiguous(_))) {
         eprintln!(
             "highwater: the bucket has writes that this backup lacks. Until a server adds a newer point, a restore asks \
              which one you mean; this one is --point {id}"

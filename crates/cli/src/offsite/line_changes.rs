@@ -29,6 +29,9 @@ pub fn report(
         let activity = if is_earlier { "backed up here before --at" } else { "backs up here" };
         let choice = if chosen.kind == Kind::Manual {
             "This restore takes a later manual backup, which may be of that server or of a copy, such as staging"
+        } else if other.kind == Kind::Manual && other.is_second() {
+            "This restore follows the backup's owner, and not a later manual backup that does not continue it. That may \
+             be of a copy, or of the real server after a rollback or a restore"
         } else if other.history() == chosen.history() && other.line() == chosen.line() {
             "One of the two is a disk clone, and this restore takes the one that wrote last"
         } else if other.time > chosen.time {

@@ -67,7 +67,7 @@ pub fn other_writers_at(points: &[Point], chosen: &Point, at: Option<Millis>) ->
 /// The newest point of each server that backs up beside the one that wrote `chosen`. A takeover ends them all.
 #[must_use]
 pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
-    // No record says whose data a manual point has, so it may be a copy's.
+    // A manual point that continues the owner may still be of a complete copy.
     if chosen.kind == Kind::Manual {
         let owners = finalists(&continuous(points), Some(chosen.time));
         return owners.iter().map(|point| as_listed(points, point)).collect();
@@ -86,6 +86,9 @@ pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
             others.push(tip);
         }
     }
+    // A second writer's manual point may be of the real server, until the owner adds a later one.
+    let is_later_manual = |point: &&Point| point.kind == Kind::Manual && point.is_second() && point.time > chosen.time;
+    others.extend(points.iter().rfind(is_later_manual));
     others
 }
 
@@ -128,7 +131,7 @@ pub(super) fn is_shared(listing: &Listing, own: Writer) -> bool {
 /// The newest points of the recorded writers that have not ended, except for `own`.
 fn live_heads_beside(points: &[Point], own: Writer) -> impl Iterator<Item = Point> {
     let is_other = move |head: &Point| head.writer() != own && head.record.is_some() && head.line_ended_at.is_none();
-    line::heads(points).into_iter().filter(is_other)
+    line::heads(&continuous(points)).into_iter().filter(is_other)
 }
 
 /// The writer whose point a restore takes, leaving manual backups aside. `None` if it would ask, or there is no point.
@@ -144,8 +147,9 @@ fn continuous(points: &[Point]) -> Vec<Point> {
 
 /// The manual points that a restore would prefer to an owner's point from this `time`.
 pub(super) fn manual_points_since(points: &[Point], time: Millis) -> Vec<Point> {
-    let is_preferred =
-        |point: &Point| point.kind == Kind::Manual && point.line_ended_at.is_none() && point.time >= time;
+    let is_preferred = |point: &Point| {
+        point.kind == Kind::Manual && !point.is_second() && point.line_ended_at.is_none() && point.time >= time
+    };
     points.iter().copied().filter(is_preferred).collect()
 }
 
@@ -159,7 +163,7 @@ fn is_contender(point: &Point, owner: &Record, at: Option<Millis>) -> bool {
     }
     if point.kind == Kind::Manual {
         // The owner has added a point since it saw an ended one, whatever their clocks say.
-        return at.is_some() || point.line_ended_at.is_none();
+        return !point.is_second() && (at.is_some() || point.line_ended_at.is_none());
     }
     let was_live = point.line_ended_at.is_none_or(|ended_at| at.is_some_and(|at| at < ended_at));
     // An earlier release restores and moves without a record.
@@ -230,8 +234,9 @@ fn finalists(points: &[Point], at: Option<Millis>) -> Vec<Point> {
 #[must_use]
 pub fn lines_after(points: &[Point], at: Millis) -> [Vec<Point>; 2] {
     // Each manual backup has a history of its own, which no point continues.
-    let (manual, mut continuous): (Vec<Point>, Vec<Point>) =
+    let (mut manual, mut continuous): (Vec<Point>, Vec<Point>) =
         points.iter().partition(|point| point.kind == Kind::Manual);
+    manual.retain(|point| !point.is_second());
     match choose(&continuous, Some(at)) {
         Ok(earlier) => continuous.retain(|point| past::leads_to(&earlier, point)),
         Err(Error::NoPoint) => {}

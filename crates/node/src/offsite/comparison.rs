@@ -3,7 +3,7 @@
 use super::bucket::Bucket;
 use super::error::Error;
 use super::manifest::{Manifest, Part};
-use super::partition::{CheckpointMeta, contains_log, export_meta};
+use super::partition::{CheckpointMeta, contains_log, export_meta, lacks_entries};
 use super::point::Point;
 use super::source::Source;
 use crate::api::offsite::History;
@@ -50,6 +50,33 @@ pub(super) fn compare(bucket: &Bucket, point: &Point, source: &mut dyn Source) -
     unavailable.map_or(Ok(writes), Err)
 }
 
+/// As [`compare`], for a backup directory. `meta_of` returns its checkpoint of a partition.
+///
+/// A partition that it omits shows nothing, and neither does a log that has forgotten terms as old as the point.
+pub(super) fn compare_backup(
+    bucket: &Bucket,
+    point: &Point,
+    meta_of: &dyn Fn(PartitionId) -> Option<CheckpointMeta>,
+) -> Result<Writes, Error> {
+    let manifest = match bucket.manifest(point) {
+        Err(error) if error.is_damage() => return Ok(Writes::Unknown),
+        manifest => manifest?,
+    };
+    let mut writes = Writes::All;
+    for (name, part) in &manifest.parts {
+        let Some(id) = PartitionId::from_name(name) else { continue };
+        let Some(own) = meta_of(id) else { continue };
+        match saved_meta(bucket, point.run.history, id, part) {
+            Ok(Some(saved)) if lacks_entries(id, saved.clone(), own.clone()) => return Ok(Writes::Lacking),
+            Ok(Some(saved)) if !contains_log(id, saved.clone(), own) => writes = Writes::Unknown,
+            Ok(_) => {}
+            Err(error) if error.is_damage() => writes = Writes::Unknown,
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(writes)
+}
+
 /// Whether the server cannot have reached its positions from those of this manifest.
 pub(super) fn is_rolled_back(manifest: &Manifest, source: &mut dyn Source) -> bool {
     PartitionId::permanent(manifest.groups).any(|id| {
@@ -68,18 +95,21 @@ pub(super) fn is_only_heir(
     other: &Point,
     source: &mut dyn Source,
 ) -> Result<bool, Error> {
-    let has_own_writes = match has_writes_beyond(bucket, tip, other) {
-        Err(error) if error.is_damage() => false,
-        found => found?,
-    };
-    if !has_own_writes || compare(bucket, tip, source)? != Writes::All {
+    if !has_own_writes(bucket, tip, other)? || compare(bucket, tip, source)? != Writes::All {
         return Ok(false);
     }
     // The entries of a start are the same on any copy, but only an heir is in a later term than those.
     Ok(!is_rolled_back(&bucket.manifest(tip)?, source))
 }
 
-/// Whether some log of `tip` has an entry that `other` lacks.
+/// Whether some log of `tip` has an entry that `other` lacks. A damaged point shows nothing.
+pub(super) fn has_own_writes(bucket: &Bucket, tip: &Point, other: &Point) -> Result<bool, Error> {
+    match has_writes_beyond(bucket, tip, other) {
+        Err(error) if error.is_damage() => Ok(false),
+        found => found,
+    }
+}
+
 fn has_writes_beyond(bucket: &Bucket, tip: &Point, other: &Point) -> Result<bool, Error> {
     let manifest = bucket.manifest(tip)?;
     let mut other_parts = bucket.manifest(other)?.parts;
@@ -89,7 +119,7 @@ fn has_writes_beyond(bucket: &Bucket, tip: &Point, other: &Point) -> Result<bool
         if let Some(id) = PartitionId::from_name(name)
             && let Some(other_part) = other_parts.get(name)
             && let Some(log) = saved_meta(bucket, tip.run.history, id, part)?
-            && let Some(other_log) = saved_meta(bucket, tip.run.history, id, other_part)?
+            && let Some(other_log) = saved_meta(bucket, other.run.history, id, other_part)?
             && !contains_log(id, log, other_log)
         {
             return Ok(true);

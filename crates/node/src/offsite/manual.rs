@@ -1,11 +1,19 @@
 //! Uploads a backup directory as a restore point with a history of its own, which no server cleans up.
+//!
+//! Such a point follows the ownership record. It has no host and no data directory, so only its logs say whose it is.
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, POINTS};
 use super::cipher::draw_salt;
+use super::comparison::{Writes, compare_backup, has_own_writes};
 use super::error::Error;
+use super::line;
+use super::listing::Listing;
 use super::manifest::{Files, Manifest, Part};
+use super::origin::left_out_heads;
 use super::packer::{Packer, Sizes};
-use super::point::{Kind, Point, Run};
+use super::partition::CheckpointMeta;
+use super::point::{Kind, Point, Run, owner_record};
+use super::record::{Reason, Record};
 use super::writer::Line;
 use crate::api::offsite::History;
 use crate::backup::reader::store_folder;
@@ -65,52 +73,77 @@ pub fn upload_backup(
     for AbsentGroup { group, why } in backup.absent.iter().chain(faults) {
         parts.entry(group.clone()).or_default().fault = Some(why.clone());
     }
-    // A run that overlaps a newer point makes a restore ask which one is meant, where it would take the later time.
-    let run_began_ms =
-        point_with_other_writes(bucket, disk, folder, &backup)?.map(|point| point.time.0.saturating_sub(1));
-    let backup::Manifest { cluster_id, node, groups, began_ms, .. } = backup;
-    let run =
-        Run { history, after: 0, began_ms: run_began_ms.unwrap_or(began_ms), id: draw() as u32, line: Line::FIRST };
-    let point = Point::new(run, 1, Millis(began_ms), Kind::Manual);
+    let listing = bucket.listing()?;
+    let meta_of = |id| read_meta(disk, folder, &backup, id);
+    let time = Millis(backup.began_ms);
+    let mut run = Run { history, after: 0, began_ms: time.0, id: draw() as u32, line: Line::FIRST };
+    if let Some(last) = owners_last_point(&listing, time) {
+        let lacks_writes = compare_backup(bucket, &last, &meta_of)? == Writes::Lacking;
+        if lacks_writes && !is_restored_since(bucket, &last, &meta_of)? {
+            // Without records, a run that overlaps a point makes a restore ask, where it would take the later time.
+            run.began_ms = last.time.0.saturating_sub(1);
+        }
+        if let Some(owner) = last.record
+            && (lacks_writes || continues_left_out_line(bucket, &listing, &last, &meta_of)?)
+        {
+            // The record comes first, so that an interruption leaves no copy's point that a restore would take.
+            let number = listing.next_record_number();
+            let record = Record { number, reason: Reason::Second, writer: run.writer(), at: time, host: None, ..owner };
+            bucket.put_markers(POINTS, [record.name()])?;
+        }
+    }
+    let backup::Manifest { cluster_id, node, groups, .. } = backup;
+    let point = Point::new(run, 1, time, Kind::Manual);
     let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
     bucket.put_manifest(&point, &draw_salt(&mut draw), &manifest)?;
     Ok(point.id())
 }
 
-/// The server's newest point from before a backup, if it has writes that the backup lacks. The backup is then of an old
-/// copy of the data directory.
-fn point_with_other_writes(
-    bucket: &Bucket,
-    disk: &dyn Disk,
-    folder: &Path,
-    backup: &backup::Manifest,
-) -> Result<Option<Point>, Error> {
-    let is_earlier = |point: &Point| point.kind != Kind::Manual && point.time.0 <= backup.began_ms;
-    let Some(point) = bucket.points()?.into_iter().rfind(is_earlier) else { return Ok(None) };
-    let parts = match bucket.manifest(&point) {
-        Err(error) if error.is_damage() => return Ok(None),
-        manifest => manifest?.parts,
-    };
-    let mut lacks_writes = false;
-    for (name, part) in parts {
-        let Some(id) = PartitionId::from_name(&name).filter(|id| *id != PartitionId::Pds) else { continue };
-        let (Some(saved), Some(meta)) = (part.position, read_meta(disk, folder, backup, id)) else { continue };
-        let saved = saved.to_actual();
-        if matches!(id, PartitionId::Streams(_)) {
-            let streams = highwater_stream::Machine::load(Default::default(), meta.machine.clone(), Vec::new());
-            // A server that was restored since has left that history on purpose.
-            if streams.is_ok_and(|streams| streams.history_events() > saved.history.restores) {
-                return Ok(None);
-            }
-        }
-        // Opening the copy has added entries of its own, in a term that the original reached later or never.
-        let has_other_entry = meta.history().term_at(saved.applied).is_some_and(|term| term > saved.origin.term);
-        lacks_writes |= meta.base.index < saved.applied || has_other_entry;
+type MetaOf<'a> = &'a dyn Fn(PartitionId) -> Option<CheckpointMeta>;
+
+/// The owner's newest point up to `time`. Where no record names an owner, it is that of any server.
+fn owners_last_point(listing: &Listing, time: Millis) -> Option<Point> {
+    let is_earlier = |point: &Point| point.kind != Kind::Manual && point.time <= time;
+    let mut earlier = Vec::from_iter(listing.points.iter().copied().filter(is_earlier));
+    if let Some(owner) = owner_record(&earlier) {
+        earlier.retain(|point| point.writer() == owner.writer);
     }
-    Ok(lacks_writes.then_some(point))
+    earlier.pop()
 }
 
-fn read_meta(disk: &dyn Disk, folder: &Path, backup: &backup::Manifest, id: PartitionId) -> Option<Meta> {
+/// Whether the backup is of a second writer or a replaced server, which may have every write of an idle owner.
+fn continues_left_out_line(
+    bucket: &Bucket,
+    listing: &Listing,
+    owners_point: &Point,
+    meta_of: MetaOf<'_>,
+) -> Result<bool, Error> {
+    let Some(owner) = owners_point.record else { return Ok(false) };
+    let heads = line::heads(&listing.points);
+    for head in left_out_heads(listing, &heads, &owner).filter(|head| head.kind != Kind::Manual) {
+        if compare_backup(bucket, head, meta_of)? == Writes::All && has_own_writes(bucket, head, owners_point)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Whether the backup is of a server that was restored after this point's history began.
+fn is_restored_since(bucket: &Bucket, point: &Point, meta_of: MetaOf<'_>) -> Result<bool, Error> {
+    for (name, part) in bucket.manifest(point)?.parts {
+        if let Some(id @ PartitionId::Streams(_)) = PartitionId::from_name(&name)
+            && let Some(saved) = part.position
+            && let Some(meta) = meta_of(id).and_then(|(bytes, _)| Meta::decode(bytes).ok())
+            && let Ok(streams) = highwater_stream::Machine::load(Default::default(), meta.machine, Vec::new())
+            && streams.history_events() > saved.history.restores
+        {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+fn read_meta(disk: &dyn Disk, folder: &Path, backup: &backup::Manifest, id: PartitionId) -> Option<CheckpointMeta> {
     let store = store_folder(id);
     let files =
         backup.files.iter().filter_map(|entry| Some((entry.path.strip_prefix(&store)?.to_owned(), entry.bytes)));
@@ -119,6 +152,5 @@ fn read_meta(disk: &dyn Disk, folder: &Path, backup: &backup::Manifest, id: Part
         disk.open(&folder.join(&store).join(name), OpenMode::Read)?.read_exact_at(&mut bytes, offset)?;
         Ok(bytes.into())
     };
-    let (meta, _) = Source { files: files.collect(), read: &read }.read_index(id.owner()).ok()?.meta();
-    Meta::decode(meta).ok()
+    Some(Source { files: files.collect(), read: &read }.read_index(id.owner()).ok()?.meta())
 }

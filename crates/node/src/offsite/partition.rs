@@ -66,7 +66,7 @@ fn continues(id: PartitionId, old: CheckpointMeta, new: CheckpointMeta) -> bool 
 }
 
 /// Whether the log of `new` is known to lack entries of `old`.
-fn lacks_entries(id: PartitionId, old: CheckpointMeta, new: CheckpointMeta) -> bool {
+pub(super) fn lacks_entries(id: PartitionId, old: CheckpointMeta, new: CheckpointMeta) -> bool {
     let (Some(old), Some(new)) = (log_of(id, old), log_of(id, new)) else { return false };
     new.last().index < old.last().index || new.contradicts(&old.summary())
 }

@@ -69,7 +69,7 @@ pub struct Point {
     pub(super) bytes: u64,
     /// When another line continued or replaced its own, if that has had no point since.
     pub(super) line_ended_at: Option<Millis>,
-    /// The newest ownership record of its writer. Earlier releases and manual backups write none.
+    /// The newest ownership record of its writer. Earlier releases write none, and a manual backup only a second writer's.
     pub(super) record: Option<Record>,
     /// Whether a marker says that a clone began to write to its line during its run.
     pub(super) is_branched: bool,
@@ -97,7 +97,9 @@ impl Point {
     }
 
     /// Whether its writer backs up beside the owner.
-    pub(super) fn is_second(&self) -> bool {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_second(&self) -> bool {
         self.record.is_some_and(|record| record.reason == Reason::Second)
     }
 

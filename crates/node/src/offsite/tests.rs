@@ -568,3 +568,16 @@ fn manual_point_is_the_default_until_the_owner_ends_it() {
     assert_eq!(choose(&points, Some(Millis(90_000))).unwrap().id(), manual.id());
     assert_eq!(choice::manual_points_since(&points, Millis(20_000)), []);
 }
+
+#[test]
+fn manual_point_of_a_second_writer_is_only_named() {
+    let listing = listing_of(&Vec::from_iter(include_str!("../../golden/offsite-owners-11.txt").lines()));
+    let [own, manual] = listing.points[..] else { panic!("two points") };
+    for at in [None, Some(Millis(30_000))] {
+        assert_eq!(choose(&listing.points, at).unwrap(), own);
+        assert_eq!(other_writers_at(&listing.points, &own, at), [manual]);
+    }
+    assert_eq!(lines_after(&listing.points, own.time), [[], []]);
+    assert_eq!(choice::manual_points_since(&listing.points, own.time), []);
+    assert!(!choice::is_shared(&listing, own.writer()));
+}

@@ -479,7 +479,8 @@ fn a_backup_of_an_old_directory_does_not_become_the_point_that_a_restore_takes()
     append(&base(&server), "new;");
     server.terminate();
     bucket.run(&["backup", "--data", text(&old)], &[]).fails(0, &["writes that this backup lacks"]);
-    bucket.run(&["restore", "--data", text(&target)], &[]).fails(2, &["--point"]);
+    bucket.run(&["restore", "--stream", "notes/one", "--to", text(&target)], &[]).fails(0, &["--point"]);
+    assert_eq!(fs::read_to_string(&target).expect("restored"), "old;new;");
 
     let current = bucket.run(&["backup", "--data", text(&server.data)], &[]);
     assert!(current.status == 0 && !current.stderr.contains("lacks"), "{}", current.stderr);

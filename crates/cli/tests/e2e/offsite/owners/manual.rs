@@ -1,14 +1,26 @@
 //! Manual backups into a prefix that has an owner.
 
-use super::{restore, staging_for};
+use super::{restore, staging_for, with_complete_copy, with_older_copy};
 use crate::fixture::{Server, folder, highwater, text};
 use crate::offsite::{Bucket, append, append_and_wait};
 use crate::pds::base;
 use crate::shim::{self, Injected};
 
-/// Regression: a restore returned the copy's data without a warning, and a repeated takeover changed nothing.
+/// A restore returns `expected` with this warning, and names the point that has `other`.
+fn assert_restores_with(bucket: &Bucket, warning: &str, [expected, other]: [&str; 2]) {
+    let (output, notes) = restore(bucket);
+    assert_eq!(notes, expected, "{}", output.stderr);
+    let others = output.json()["other_writers"].take();
+    let point = others.as_array().and_then(|points| points.last()?.as_str()).expect("a point");
+    output.fails(0, &[warning, &format!("--point {point} ")]);
+    let file = bucket.folder.with_file_name(point);
+    bucket.run(&["restore", "--stream", "notes/one"], &["--to", text(&file), "--point", point]).ok();
+    assert_eq!(std::fs::read_to_string(file).expect("restored"), other);
+}
+
+/// Regression: a restore returned the test's data, and a repeated takeover changed nothing.
 #[test]
-fn manual_backup_of_a_copy_is_named_until_the_owner_adds_a_point() {
+fn manual_backup_of_a_test_restore_does_not_replace_the_owner() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
     let mut production = bucket.server(folder.path(), "100ms");
@@ -18,24 +30,62 @@ fn manual_backup_of_a_copy_is_named_until_the_owner_adds_a_point() {
     bucket.run(&["restore", "--data", text(&staging.data)], &[]).ok();
     staging.restart();
     append(&base(&staging), "test");
-    append_and_wait(&base(&production), "real");
-    for _ in 0..2 {
+    // So far the copy lacks nothing, like a real recovery.
+    for note in ["", "real"] {
+        if !note.is_empty() {
+            append_and_wait(&base(&production), note);
+        }
         bucket.run(&["backup", &base(&staging)], &[]).ok();
         highwater(["backup", "take-over", "--url", &base(&production)]).ok();
         let (output, notes) = restore(&bucket);
-        assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real", false), "{}", output.stderr);
+        assert_eq!((notes, output.stderr.contains("warning")), (format!("old {note}"), false), "{}", output.stderr);
     }
 
     production.terminate();
     bucket.run(&["backup", &base(&staging)], &[]).ok();
-    let (output, notes) = restore(&bucket);
-    assert_eq!(notes, "old test");
-    let owners_point = output.json()["other_writers"][0].take();
-    output.fails(0, &["a later manual backup"]);
-    let file = folder.path().join("owner");
-    let flags = ["--to", text(&file), "--point", owners_point.as_str().expect("a point")];
-    bucket.run(&["restore", "--stream", "notes/one"], &flags).ok();
-    assert_eq!(std::fs::read(file).expect("restored"), b"old real");
+    assert_restores_with(&bucket, "a later manual backup", ["old real", "old test"]);
+}
+
+/// Regression: it was compared with the second writer's own last point, and became the default restore.
+#[test]
+fn manual_backup_of_a_second_writer_does_not_replace_the_owner() {
+    for (set_up, expected) in [(with_older_copy as fn(&Bucket) -> _, "old real"), (with_complete_copy, "old ")] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [mut production, mut staging] = set_up(&bucket);
+        production.restart();
+        highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+        production.kill();
+        if expected == "old real" {
+            staging.restart();
+            append_and_wait(&base(&staging), "test");
+        }
+        bucket.run(&["backup", &base(&staging)], &[]).fails(0, &["only with --point"]);
+        assert_restores_with(&bucket, "a later manual backup", [expected, "old test"]);
+    }
+}
+
+#[test]
+fn manual_backup_that_continues_the_owner_is_the_default() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, mut staging] = with_older_copy(&bucket);
+    staging.restart();
+    append_and_wait(&base(&staging), "test");
+    staging.terminate();
+    let owners_point = restore(&bucket).0.json()["point"].take();
+    server.options.clear();
+    server.restart();
+    append(&base(&server), " too");
+    bucket.run(&["backup", &base(&server)], &[]).ok();
+    assert_eq!(restore(&bucket).1, "old real too");
+
+    // So is that of a real recovery without `offsite`.
+    server.kill();
+    bucket.replace(&mut server, &["--point", owners_point.as_str().expect("a point")]);
+    append(&base(&server), " again");
+    bucket.run(&["backup", &base(&server)], &[]).ok();
+    assert_restores_with(&bucket, "a later manual backup", ["old real again", "old real"]);
 }
 
 /// Regression: a restore returned the manual point for as many days as the clock had been ahead.

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 fn outage_runbook_works_as_written() {
     for kind in [Kind::S3, Kind::Server] {
         Place::new(kind)
-            .follow_page("docs/databases/outage.md", |place, event| place.set_down(event.contains("begins")));
+            .follow_page("docs/operations/failures.md", |place, event| place.set_down(event.contains("begins")));
     }
 }
 

@@ -137,7 +137,8 @@ fn the_reference_lists_every_error_code_and_an_oversized_send_is_rejected_unread
     let (_node, server) = open(&SimDisk::new(1));
     let document = value(&server.request("GET", "/openapi.json", &[], b""));
     for code in document["components"]["schemas"]["ErrorCode"]["enum"].as_array().expect("codes") {
-        assert!(include_str!("../../../../docs/queues/api.md").contains(&code.to_string().replace('"', "`")), "{code}");
+        let page = include_str!("../../../../docs/reference/queues.md");
+        assert!(page.contains(&code.to_string().replace('"', "`")), "{code}");
     }
     assert_eq!(server.request("POST", "/v1/queues/q/messages", &[("content-length", "9000000")], b"").status, 413);
 }

@@ -11,7 +11,7 @@ import { setTimeout } from "node:timers/promises";
 import { binary, dir, errors, highwater, lab, page, start, stop, url } from "./harness.js";
 
 const read = (path) => readFileSync(path, "utf8");
-const block = (name, language) => new RegExp("```" + language + "\n(.*?)```", "s").exec(read(`../docs/streams/${name}.md`))[1];
+const block = (name, language) => new RegExp("```" + language + "\n(.*?)```", "s").exec(read(`../docs/reference/${name}.md`))[1];
 const status = () => JSON.parse(lab("status", "--json"));
 const token = (path) => highwater("stream", "token", path).trim();
 const children = [];
@@ -40,7 +40,7 @@ async function write(method, path, body, headers) {
 
 async function startNginx() {
   const port = await freePort();
-  const config = block("examples", "nginx")
+  const config = block("streams", "nginx")
     .replace(/upstream highwater \{.*?\}/s, `upstream highwater { ${status().nodes.map((node) => `server ${node.url.slice(7)};`).join(" ")} }`)
     .replace("listen 8000", `listen 127.0.0.1:${port}`)
     .replaceAll(/\/var\/(cache|log)\/nginx/g, dir);
@@ -53,14 +53,14 @@ async function startNginx() {
 before(async () => {
   await start(3, ["--log-requests"]);
   await until(() => JSON.parse(highwater("cluster", "status", "--json")).protocol >= 8);
-  const setup = block("examples", "sh").replace(/^highwater serve.*$/m, "").replace("http://127.0.0.1:4437", url);
+  const setup = block("streams", "sh").replace(/^highwater serve.*$/m, "").replace("http://127.0.0.1:4437", url);
   const shell = { cwd: dir, encoding: "utf8", stdio: "pipe", env: { PATH: `${dirname(binary)}:${env.PATH}`, HIGHWATER_URL: url } };
   env.HIGHWATER_TOKEN = execFileSync("sh", ["-ec", `${setup} echo $HIGHWATER_TOKEN`], shell).trim().split("\n").at(-1);
   proxy = await startNginx();
   const port = await freePort();
   site = `http://127.0.0.1:${port}`;
-  writeFileSync(`${dir}/index.html`, block("examples", "html"));
-  writeFileSync(`${dir}/backend.mjs`, block("examples", "js").replace("8080", port).replace("expires_in_s: 600", "expires_in_s: 2"));
+  writeFileSync(`${dir}/index.html`, block("streams", "html"));
+  writeFileSync(`${dir}/backend.mjs`, block("streams", "js").replace("8080", port).replace("expires_in_s: 600", "expires_in_s: 2"));
   children.push(spawn(execPath, ["backend.mjs"], { cwd: dir, stdio: ["ignore", "ignore", "inherit"], env: { HIGHWATER_URL: proxy } }));
   await until(() => fetch(`${site}/feed-url`).then((response) => response.ok, () => false));
   await page.goto(site);

@@ -1,4 +1,4 @@
-// Recognizes each difference that docs/pds/takeover-differences.md lists, under the name that it has there.
+// Recognizes each difference that docs/reference/running-a-pds.md lists, under the name that it has there.
 
 import { isDeepStrictEqual } from "node:util"
 

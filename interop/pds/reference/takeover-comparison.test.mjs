@@ -13,7 +13,7 @@ import { NOTE, admin } from "./people.mjs"
 import { populate } from "./population.mjs"
 import { Account, PASSWORD, World } from "./world.mjs"
 
-const LIST = new URL("../../../docs/pds/takeover-differences.md", import.meta.url)
+const LIST = new URL("../../../docs/reference/running-a-pds.md", import.meta.url)
 
 /** @type {() => Record<string, string | boolean>} */
 function bucketSettings() {

@@ -1,5 +1,5 @@
 # Prometheus alert rules for Highwater. They expect one scrape job per cluster, with a name that starts with "highwater".
-# docs/operations/problems.md says what to do about each problem code.
+# docs/reference/problems.md says what to do about each problem code.
 groups:
   - name: highwater
     rules:

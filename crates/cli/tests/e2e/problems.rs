@@ -44,7 +44,7 @@ fn objects(archive: &Path, server: &Server) -> Vec<PathBuf> {
 #[first_tier(StatusAndManualMatch)]
 fn every_kind_of_problem_has_an_alert_and_advice() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let [page, rules] = ["docs/operations/problems.md", "packaging/monitoring/alerts.yml"]
+    let [page, rules] = ["docs/reference/problems.md", "packaging/monitoring/alerts.yml"]
         .map(|path| fs::read_to_string(root.join(path)).expect("the file exists"));
     for kind in kind::ALL {
         let section = page.split("\n## ").find(|section| section.contains(&format!("\n### `{}`\n", kind.code)));

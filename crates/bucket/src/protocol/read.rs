@@ -11,8 +11,8 @@ use std::ops::Range;
 /// Objects that one read fetches.
 const SLOTS_PER_READ: usize = 256;
 const PACKS_PER_READ: usize = 32;
-/// A read of up to this much is remembered, if it is of a stream without an owner.
-const REPEATED_BYTES_MAX: u64 = 4 << 10;
+/// Covers the record of a single database. A directory's is longer, and its writer must notice damage to that.
+const REPEATED_BYTES_MAX: u64 = 128;
 
 /// The part of the stream that is not packed.
 pub(super) struct Tail {
@@ -139,7 +139,7 @@ impl Log<'_> {
             if at < known.retained {
                 return Err(Error::Retained(known.retained));
             }
-            // The last line of a record.
+            // The last line of a record, which a long start reads twice.
             let is_repeated = known.epoch == 0 && bytes_max <= REPEATED_BYTES_MAX;
             let earlier = is_repeated.then(|| self.recall(&known, |memory| memory.repeated_read.clone())?).flatten();
             if let Some((_, bytes)) = earlier.filter(|(range, bytes)| *range == wanted && !bytes.is_empty()) {

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::sync::mpsc::sync_channel;
 use std::time::Instant;
 
-/// Bytes per request. Up to two responses are in memory.
+/// Bytes per request, unless a restore is wide. Up to two responses are in memory.
 pub(crate) const READ_BYTES: u64 = 4 << 20;
 
 /// Requests for a snapshot start this small and double, so that a slow link gets some of it before it is replaced.
@@ -423,7 +423,7 @@ impl<'a> Source<'a> {
                 corrupt_at = Some(at);
                 return Ok((Bytes::new(), true));
             };
-            read_bytes = READ_BYTES * width.objects_after(started.elapsed());
+            read_bytes = width.read_bytes_after(read_bytes, started.elapsed());
             if let Some(cache) = cache {
                 cache.write(at, &chunk.body).map_err(BindError::Io)?;
             }

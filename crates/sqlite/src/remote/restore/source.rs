@@ -428,7 +428,8 @@ impl<'a> Source<'a> {
                 cache.write(at, &chunk.body).map_err(BindError::Io)?;
             }
             at = chunk.next;
-            has_more = !chunk.body.is_empty() && !chunk.up_to_date && !(stops_at_end && at >= end);
+            let is_at_end = chunk.up_to_date || (stops_at_end && at >= end);
+            has_more = !chunk.body.is_empty() && !is_at_end;
             Ok((chunk.body.clone(), !has_more || at >= end))
         };
         prefetched(fetch, |bytes| {

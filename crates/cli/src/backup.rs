@@ -20,7 +20,7 @@ use highwater_host::Secrets;
 use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Findings, Local};
 use highwater_node::data_dir::cluster_file::{self, ClusterFile};
 use highwater_node::data_dir::rehearsal;
-use highwater_node::offsite::{Bucket, Error as OffsiteError, choose, upload_backup};
+use highwater_node::offsite::{Bucket, Error as OffsiteError, choose, line_changes, upload_backup};
 use highwater_node::{ColdOptions, Config, Node, OpenError};
 use highwater_server::serve::include_pds;
 use highwater_sqlite::capture::quoted;
@@ -105,6 +105,14 @@ fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String>
         eprintln!(
             "highwater: the bucket has writes that this backup lacks. Until a server adds a newer point, a restore asks \
              which one you mean; this one is --point {id}"
+        );
+    } else if let Some(own) = points.iter().find(|point| point.id() == id)
+        && let Some(change) = line_changes(bucket, &points, own).iter().flatten().find(|change| change.at == own.time)
+    {
+        eprintln!(
+            "highwater: warning: this backup does not continue the last one. If its server is a copy, such as staging, \
+             restore the original with --point {} and give the copy another prefix",
+            change.last.id()
         );
     }
     Ok(id)

@@ -138,6 +138,16 @@ fn saved_meta(
     if part.position.is_none_or(|position| position.applied == 0) {
         return Ok(None);
     }
+    read_saved_meta(bucket, history, id, part)
+}
+
+/// As [`saved_meta`], for a part without a position, as in a manual point.
+pub(super) fn read_saved_meta(
+    bucket: &Bucket,
+    history: History,
+    id: PartitionId,
+    part: &Part,
+) -> Result<Option<CheckpointMeta>, Error> {
     let files = bucket.files(history, part, &mut Vec::new())?;
     let index = bucket.with_index(history, &files, &store_folder(id), |store| store.read_index(id.owner()))?;
     Ok(index.ok().map(|index| index.meta()))

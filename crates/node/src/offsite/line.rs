@@ -117,6 +117,20 @@ pub(super) fn rolled_back_by(writer: Writer, markers: &BTreeSet<String>) -> Opti
     named_line(writer, rollback_prefix(writer), markers)
 }
 
+fn left_prefix(writer: Writer) -> String {
+    format!("{}-left-", writer.line.marker(writer.history))
+}
+
+/// The name of the marker which says that later data does not continue this writer's manual point.
+pub(super) fn left_marker(writer: Writer, at: Millis) -> String {
+    format!("{}{}", left_prefix(writer), at.0)
+}
+
+/// The time in the last such marker.
+pub(super) fn left_at(writer: Writer, markers: &BTreeSet<String>) -> Option<Millis> {
+    suffixes(markers, left_prefix(writer)).filter_map(|time| time.parse().ok()).map(Millis).max()
+}
+
 fn named_line(writer: Writer, prefix: String, markers: &BTreeSet<String>) -> Option<Writer> {
     let line = suffixes(markers, prefix).find_map(|line| u32::from_str_radix(line, 16).ok())?;
     Some(Writer { line: Line(line), ..writer })

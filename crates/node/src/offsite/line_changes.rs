@@ -7,8 +7,9 @@ use super::bucket::Bucket;
 use super::error::Error;
 use super::hosts::{self, Arrival};
 use super::line;
+use super::listing::Listing;
 use super::point::{Kind, Point};
-use super::record::Reason;
+use super::record::{Reason, Record};
 use highwater_base::Millis;
 use std::collections::BTreeMap;
 
@@ -69,10 +70,27 @@ pub struct LineChange {
 /// # Errors
 /// The bucket's.
 pub fn line_changes(bucket: &Bucket, points: &[Point], chosen: &Point) -> Result<Vec<LineChange>, Error> {
-    // The operator named the server of a manual backup.
-    if chosen.kind == Kind::Manual {
-        return Ok(Vec::new());
+    let has_manual_points = points.iter().any(|point| point.kind == Kind::Manual);
+    let mut changes = if has_manual_points { left_manual_points(&bucket.listing()?, chosen) } else { Vec::new() };
+    // A manual point has a history of its own.
+    if chosen.kind != Kind::Manual {
+        changes.splice(..0, find_in_bucket(bucket, points, chosen)?);
     }
+    Ok(changes)
+}
+
+/// The manual points that were [left behind](super::left_behind) on the way to `chosen`, newest first.
+pub(super) fn left_manual_points(listing: &Listing, chosen: &Point) -> Vec<LineChange> {
+    let change_after = |last: &Point| {
+        let at = listing.left_at(last).filter(|at| *at <= chosen.time && last != chosen)?;
+        let is_later_takeover = |record: &Record| record.reason == Reason::Takeover && record.at >= at;
+        let is_settled = !chosen.is_second() && listing.records.values().any(is_later_takeover);
+        Some(LineChange { last: *last, at, cause: Cause::Rollback, is_settled })
+    };
+    listing.points.iter().rev().filter_map(change_after).collect()
+}
+
+fn find_in_bucket(bucket: &Bucket, points: &[Point], chosen: &Point) -> Result<Vec<LineChange>, Error> {
     let markers = bucket.list(&hosts::folder(chosen.run.history))?;
     let names = markers.iter().map(|(name, _)| name.as_str());
     // No marker precedes the first, but a record may name the host before it.

@@ -6,6 +6,7 @@ use super::past;
 use super::point::Point;
 use super::record::{Reason, Record};
 use super::writer::Writer;
+use highwater_base::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) struct Listing {
@@ -71,6 +72,11 @@ impl Listing {
     /// The owner that `writer` replaced although it lacked some of its writes.
     pub(crate) fn rolled_back_by(&self, writer: Writer) -> Option<Writer> {
         line::rolled_back_by(writer, &self.markers)
+    }
+
+    /// When later data was last found not to continue this manual point.
+    pub(crate) fn left_at(&self, manual: &Point) -> Option<Millis> {
+        line::left_at(manual.writer(), &self.markers)
     }
 
     /// This writer, and then each one that the last has rolled back or continued.

@@ -6,19 +6,19 @@ use super::bucket::{Bucket, POINTS};
 use super::cipher::draw_salt;
 use super::comparison::{Writes, compare_backup, has_own_writes};
 use super::error::Error;
+use super::left_behind;
 use super::line;
 use super::listing::Listing;
 use super::manifest::{Files, Manifest, Part};
 use super::origin::left_out_heads;
 use super::packer::{Packer, Sizes};
-use super::partition::CheckpointMeta;
+use super::partition::{CheckpointMeta, restores_in};
 use super::point::{Kind, Point, Run, owner_record};
 use super::record::{Reason, Record};
 use super::writer::Line;
 use crate::api::offsite::History;
 use crate::backup::reader::store_folder;
 use crate::backup::{self, AbsentGroup, RestoreError};
-use crate::runtime::meta::Meta;
 use highwater_base::{Millis, Random};
 use highwater_cluster::PartitionId;
 use highwater_disk::{Disk, OpenMode};
@@ -92,6 +92,10 @@ pub fn upload_backup(
             bucket.put_markers(POINTS, [record.name()])?;
         }
     }
+    // Of two backups that overlap, the earlier may be uploaded last.
+    if let Some(point) = left_behind::find(bucket, &listing, &mut |id| Ok(meta_of(id)))?.filter(|it| it.time <= time) {
+        left_behind::note(bucket, &point, run.writer(), time)?;
+    }
     let backup::Manifest { cluster_id, node, groups, .. } = backup;
     let point = Point::new(run, 1, time, Kind::Manual);
     let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
@@ -131,11 +135,9 @@ fn continues_left_out_line(
 /// Whether the backup is of a server that was restored after this point's history began.
 fn is_restored_since(bucket: &Bucket, point: &Point, meta_of: MetaOf<'_>) -> Result<bool, Error> {
     for (name, part) in bucket.manifest(point)?.parts {
-        if let Some(id @ PartitionId::Streams(_)) = PartitionId::from_name(&name)
+        if let Some(id) = PartitionId::from_name(&name)
             && let Some(saved) = part.position
-            && let Some(meta) = meta_of(id).and_then(|(bytes, _)| Meta::decode(bytes).ok())
-            && let Ok(streams) = highwater_stream::Machine::load(Default::default(), meta.machine, Vec::new())
-            && streams.history_events() > saved.history.restores
+            && meta_of(id).is_some_and(|meta| restores_in(id, &meta) > saved.history.restores)
         {
             return Ok(true);
         }

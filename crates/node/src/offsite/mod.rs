@@ -16,6 +16,7 @@ mod download;
 mod drafts;
 mod error;
 mod hosts;
+mod left_behind;
 mod line;
 mod line_changes;
 mod listing;

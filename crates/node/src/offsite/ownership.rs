@@ -42,7 +42,7 @@ pub(super) enum Occasion {
 
 impl Occasion {
     /// A partition that stays down must not stop the backup of the others, so what it hides counts as not found.
-    fn unless_overdue<T: Default>(self, found: Result<T, Error>) -> Result<T, Error> {
+    pub fn unless_overdue<T: Default>(self, found: Result<T, Error>) -> Result<T, Error> {
         match found {
             Err(Error::Partition { .. }) if self != Self::Term => Ok(T::default()),
             found => found,

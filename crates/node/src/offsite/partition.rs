@@ -71,6 +71,14 @@ pub(super) fn lacks_entries(id: PartitionId, old: CheckpointMeta, new: Checkpoin
     new.last().index < old.last().index || new.contradicts(&old.summary())
 }
 
+/// How often a stream group was restored. Other partitions do not count that.
+pub(super) fn restores_in(id: PartitionId, (bytes, _): &CheckpointMeta) -> u64 {
+    let meta = matches!(id, PartitionId::Streams(_)).then(|| Meta::decode(bytes.clone()).ok()).flatten();
+    let streams =
+        meta.and_then(|meta| highwater_stream::Machine::load(Default::default(), meta.machine, Vec::new()).ok());
+    streams.map_or(0, |streams| streams.history_events())
+}
+
 pub(super) fn export_meta(id: PartitionId, export: &dyn Export) -> io::Result<CheckpointMeta> {
     let store = store_folder(id);
     let folder = if id == PartitionId::Pds { &store[PREFIX.len()..] } else { "" };

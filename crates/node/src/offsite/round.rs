@@ -8,6 +8,7 @@ use super::bucket::Bucket;
 use super::comparison::is_rolled_back;
 use super::drafts;
 use super::error::Error;
+use super::left_behind;
 use super::manifest::{Manifest, PackId, Range};
 use super::ownership::{self, Occasion, Start};
 use super::packer::{Packer, Sizes};
@@ -15,6 +16,7 @@ use super::partition::PartitionCopy;
 use super::point::{Point, Run, ranked};
 use super::source::{Source, salt};
 use super::stray_runs;
+use super::writer::Writer;
 use crate::api::offsite::{History, Origin};
 use crate::data_dir::cluster_file::ClusterFile;
 use highwater_base::Digest;
@@ -110,8 +112,15 @@ impl Rounds {
             listing = bucket.listing()?;
         }
         let history = ranked(&listing.points, history_of(cluster, source)?);
+        let left_behind = match occasion {
+            Occasion::Takeover => None,
+            _ => occasion.unless_overdue(left_behind::find_for(bucket, &listing, source))?,
+        };
         let Start { line, base: point, after, needs_point } =
             ownership::settle(bucket, &listing, history, occasion, source)?;
+        if let Some(manual) = left_behind {
+            left_behind::note(bucket, &manual, Writer { history, line }, source.wall())?;
+        }
         let mut rounds = Self {
             bucket: bucket.clone(),
             term,

@@ -581,3 +581,13 @@ fn manual_point_of_a_second_writer_is_only_named() {
     assert_eq!(choice::manual_points_since(&listing.points, own.time), []);
     assert!(!choice::is_shared(&listing, own.writer()));
 }
+
+#[test]
+fn manual_point_that_was_left_behind_is_a_change_for_later_ones() {
+    let listing = listing_of(&Vec::from_iter(include_str!("../../golden/offsite-owners-12.txt").lines()));
+    let [first, second] = listing.points[..] else { panic!("two points") };
+    assert_eq!(choose(&listing.points, None).unwrap(), second);
+    let change = LineChange { last: first, at: second.time, cause: Cause::Rollback, is_settled: false };
+    assert_eq!(line_changes::left_manual_points(&listing, &second), [change]);
+    assert_eq!(line_changes::left_manual_points(&listing, &first), []);
+}

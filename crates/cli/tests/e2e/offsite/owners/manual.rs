@@ -1,7 +1,7 @@
 //! Manual backups into a prefix that has an owner.
 
 use super::{restore, staging_for, with_complete_copy, with_older_copy};
-use crate::fixture::{Server, folder, highwater, text};
+use crate::fixture::{Server, copy_folder, folder, highwater, text};
 use crate::offsite::{Bucket, append, append_and_wait};
 use crate::pds::base;
 use crate::shim::{self, Injected};
@@ -107,4 +107,69 @@ fn manual_backup_from_a_clock_that_was_ahead_does_not_hide_later_writes() {
     append(&base(&server), "real");
     server.terminate();
     assert_eq!(restore(&bucket).1, "old real");
+}
+
+/// Regression: with only manual points, a copy's data became the default restore without a word.
+#[test]
+fn restore_names_the_manual_point_that_a_copy_has_left_behind() {
+    for (is_restored, has_offsite) in [(false, false), (false, true), (true, false), (true, true)] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let mut production = Server::new(folder.path());
+        production.restart();
+        append(&base(&production), "old ");
+        bucket.run(&["backup", &base(&production)], &[]).ok();
+        production.terminate();
+        let mut staging = staging_for(&production, &bucket);
+        if !is_restored {
+            copy_folder(&production.data, &staging.data);
+        }
+        production.restart();
+        append(&base(&production), "real");
+        bucket.run(&["backup", &base(&production)], &[]).ok();
+        let (real, _) = restore(&bucket);
+        assert!(!real.stderr.contains("warning"), "{}", real.stderr);
+        let advice = format!("--point {} ", real.json()["point"].as_str().expect("a point"));
+
+        if is_restored {
+            bucket.run(&["restore", "--data", text(&staging.data)], &[]).ok();
+        }
+        if has_offsite {
+            staging.options = bucket.flags("100ms").map(str::to_owned).into();
+        }
+        staging.restart();
+        if has_offsite {
+            append_and_wait(&base(&staging), "test");
+        } else {
+            append(&base(&staging), "test");
+            bucket.run(&["backup", &base(&staging)], &[]).fails(0, &["does not continue", &advice]);
+            // The copy's next backup continues its own.
+            bucket.run(&["backup", &base(&staging)], &[]).ok();
+        }
+        restore(&bucket).0.fails(0, &["warning: the line of writes changed", &advice]);
+
+        // It may have been a rollback or a recovery after all.
+        if has_offsite {
+            highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
+            let (output, notes) = restore(&bucket);
+            assert!(notes.ends_with("test") && !output.stderr.contains("warning"), "{}", output.stderr);
+        }
+    }
+}
+
+#[test]
+fn server_that_begins_to_use_offsite_continues_its_manual_points() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = Server::new(folder.path());
+    server.restart();
+    append(&base(&server), "old ");
+    bucket.run(&["backup", &base(&server)], &[]).ok();
+    server.kill();
+    bucket.run(&["backup", "--data", text(&server.data)], &[]).ok();
+    server.options = bucket.flags("100ms").map(str::to_owned).into();
+    server.restart();
+    append_and_wait(&base(&server), "real");
+    let (output, notes) = restore(&bucket);
+    assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real", false), "{}", output.stderr);
 }

@@ -102,9 +102,8 @@ fn show_first_upload(captures: &Captures, mut uploads: Vec<Arc<Database>>, repor
         uploads.retain(|it| is_unsent(it) && members.iter().any(|member| Arc::ptr_eq(member, it)));
         let left: u64 = uploads.iter().map(|it| it.capture.health().pending_bytes).sum();
         total = left.max(total);
-        // The first copy shows its own progress, and so does the first cut, for which commits wait.
-        let is_copied = uploads.iter().all(|it| it.capture.logged_commit() > 0);
-        if is_copied && captures.files.as_ref().is_none_or(Running::has_cut) {
+        // Commits wait for the first cut, which shows its own progress.
+        if captures.files.as_ref().is_none_or(Running::has_cut) {
             report(Event::Progress("uploading", total - left, total));
         }
         if uploads.is_empty() && captures.files.as_ref().is_none_or(Running::has_stored_all) {

@@ -6,9 +6,6 @@ use anyhow::Result;
 use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::{self, Options};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-const COPY_POLL: Duration = Duration::from_millis(50);
 
 /// The bound database that stands for `file`: its mirror, or the file itself.
 pub fn bound(file: &Path) -> PathBuf {
@@ -17,16 +14,6 @@ pub fn bound(file: &Path) -> PathBuf {
 
 pub fn is_captured(file: &Path) -> bool {
     capture::mirror_of(file).is_some()
-}
-
-/// Waits while `protect` copies `file` beside its program. Until then, commands would take it for one without a stream.
-pub(super) fn await_first_copy(file: &Path) {
-    if capture::is_being_copied(file) {
-        eprintln!("highwater: waiting until `protect` has copied {} for its first upload", file.display());
-    }
-    while capture::is_being_copied(file) {
-        std::thread::sleep(COPY_POLL);
-    }
 }
 
 /// With `force`, the file is logged even if it does not continue its stream.

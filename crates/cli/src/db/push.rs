@@ -175,7 +175,6 @@ pub fn checkpoint(file: &Path, status: &DatabaseStatus) {
 }
 
 pub fn run(file: &Path, timeout_s: Option<u64>, client: ConnectOptions, json: bool) -> Result<()> {
-    captured::await_first_copy(file);
     let sent = send_all(file, timeout_s.map(Duration::from_secs), client, Some(Progress::new("sending")))?;
     if let Some(error) = &sent.outbox_error {
         warn_of_outbox(error);

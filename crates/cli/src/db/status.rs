@@ -6,9 +6,8 @@ use crate::exit::{self, Status};
 use crate::output;
 use anyhow::{Context as _, Result};
 use highwater_api::copies::CopyStatus;
-use highwater_client::code::Code;
 use highwater_protect::verdict;
-use highwater_sqlite::capture::{is_being_copied, quoted};
+use highwater_sqlite::capture::quoted;
 use highwater_sqlite::engine::status_page::{CaptureStatus, Status as DatabaseStatus, WriterState};
 use highwater_sqlite::engine::{Engine, Inspection};
 use highwater_sqlite::outbox::state::OutboxStatus;
@@ -23,14 +22,6 @@ pub fn run(file: &Path, check: bool, json: bool) -> Result<()> {
     let disk = disk();
     if held_push::root_of(file).is_some_and(|root| held_push::is_excluded(root, file)) {
         eprintln!("highwater: --exclude has left out {} in the last run on its directory", file.display());
-    }
-    if check && is_being_copied(file) {
-        let text = format!(
-            "{} is not protected: {}: it is being copied for its first upload",
-            file.display(),
-            Code::FirstUpload
-        );
-        return Err(exit::with(Status::Later, text));
     }
     if !Engine::is_bound(disk.as_ref(), &captured::bound(file))? {
         let capture = CaptureStatus::of(file).unwrap_or_default();

@@ -87,7 +87,6 @@ fn may_be_stream(path: &Path) -> bool {
 fn at_path(path: &Path) -> Result<Subject> {
     if !path.is_dir() {
         let file = absolute(path)?;
-        captured::await_first_copy(&file);
         let url = url_of(&file);
         return Ok(Subject::database(Some(file), url));
     }

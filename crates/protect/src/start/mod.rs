@@ -32,7 +32,7 @@ use directory::DirectoryStart;
 use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
 use highwater_parallel::Jobs;
-use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, WriterRecord};
+use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload};
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -221,7 +221,7 @@ impl Start<'_> {
         let pending = PendingStart::decide(&name.url, &name.file, options, setup)
             .map_err(|error| self.advise(name, error.into()))?;
         if pending.exists() {
-            let is_transfer = pending.is_first_upload();
+            let is_transfer = awaits_first_upload(&name.file);
             name.ownership.add_database(&name.relative, is_transfer);
             // A rollback of that directory would take it for a later database, and delete it.
             if is_transfer

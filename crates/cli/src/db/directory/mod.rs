@@ -6,12 +6,10 @@ mod status;
 pub use push::push;
 pub use status::status;
 
-use super::captured;
 use crate::exit::{self, Status};
 use anyhow::{Result, bail};
 use highwater_protect::Uncovered;
 use highwater_protect::inventory::Inventory;
-use highwater_sqlite::capture::is_being_copied;
 use serde_json::{Value, json};
 use std::path::{Path, PathBuf};
 
@@ -33,8 +31,7 @@ pub fn inventory(directory: &Path) -> Result<Inventory> {
     let inventory = Inventory::of(directory)?;
     // In a protected directory, the verdict names such a folder.
     require_listed(inventory.uncovered.iter().filter(|(path, _)| !inventory.gaps.contains(*path)))?;
-    let is_copying = || inventory.without_stream().any(|file| is_copied(file));
-    if inventory.replicated.is_empty() && inventory.files.is_none() && !is_copying() {
+    if inventory.replicated.is_empty() && inventory.files.is_none() {
         let text = format!("no database below {} is bound to a stream", directory.display());
         return Err(exit::with(Status::NotFound, text));
     }
@@ -43,21 +40,9 @@ pub fn inventory(directory: &Path) -> Result<Inventory> {
 
 /// For a command whose success speaks for every database.
 fn complete_inventory(directory: &Path) -> Result<Inventory> {
-    let mut found = inventory(directory)?;
-    let copied = Vec::from_iter(found.without_stream().filter(|file| is_copied(file)).cloned());
-    for file in &copied {
-        captured::await_first_copy(file);
-    }
-    if !copied.is_empty() {
-        found = inventory(directory)?;
-    }
-    require_listed(found.uncovered.iter())?;
-    Ok(found)
-}
-
-/// For a database that a walk has found without a mirror: whether it is getting one, or has got one since.
-fn is_copied(file: &Path) -> bool {
-    is_being_copied(file) || captured::is_captured(file)
+    let inventory = inventory(directory)?;
+    require_listed(inventory.uncovered.iter())?;
+    Ok(inventory)
 }
 
 fn require_listed<'a>(mut uncovered: impl Iterator<Item = (&'a PathBuf, &'a Uncovered)>) -> Result<()> {

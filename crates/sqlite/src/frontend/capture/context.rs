@@ -223,7 +223,7 @@ impl Context {
                 self.disk.sync_directory(&self.source.parent())?;
             }
         }
-        let open = || self.disk.open(&self.lock_path(), OpenMode::Create);
+        let open = || self.disk.open(&self.folder.join("lock"), OpenMode::Create);
         let file = super::entries::with_write_access(&self.folder, open).map_err(io_error)?;
         let started = Instant::now();
         let announced = std::sync::Once::new();
@@ -239,17 +239,13 @@ impl Context {
         Ok(file)
     }
 
-    pub fn lock_path(&self) -> PathBuf {
-        self.folder.join("lock")
-    }
-
     /// A running capture deletes this file once it has logged the commits that preceded it.
     pub fn flush_request(&self) -> PathBuf {
         self.folder.join("flush")
     }
 
     pub fn is_running(&self) -> bool {
-        let file = self.disk.open(&self.lock_path(), OpenMode::Read);
+        let file = self.disk.open(&self.folder.join("lock"), OpenMode::Read);
         file.and_then(|file| file.is_range_locked(0, 1)).unwrap_or(false)
     }
 }

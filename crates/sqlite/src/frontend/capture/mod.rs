@@ -69,7 +69,6 @@ pub use run::worker::full_comparisons;
 pub use setup::{ClaimGuard, FileGuard, ReplacementGuard, Setup, Usage};
 pub use source::read_published;
 pub use start::Started;
-pub use start::first_copy::is_being_copied;
 pub use start::stream::holds_database;
 pub use status::status;
 pub use stream_end::StreamEnd;

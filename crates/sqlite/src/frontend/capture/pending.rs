@@ -3,7 +3,7 @@
 use super::access;
 use super::context::{Context, Options, Result};
 use super::offline;
-use super::run::handle::{Beginning, Capture};
+use super::run::handle::Capture;
 use super::setup::Setup;
 use super::start;
 use super::start::reconcile::Plan;
@@ -51,12 +51,6 @@ impl PendingStart {
         !matches!(self.prepared, Prepared::Absent)
     }
 
-    /// Whether the file holds a database of which the stream has no commit yet.
-    #[must_use]
-    pub fn is_first_upload(&self) -> bool {
-        matches!(self.prepared, Prepared::Uncopied(_)) || offline::awaits_first_upload(&self.file)
-    }
-
     /// Whether the file has changes that are set aside, because another machine has written to its stream.
     #[must_use]
     pub fn sets_changes_aside(&self) -> bool {
@@ -84,7 +78,7 @@ impl PendingStart {
             Prepared::Declined(decided) => start::resume(&mut context, &url, Some(decided), may_claim),
             other => Ok(other),
         };
-        let (beginning, started) = match (or_undo(prepared, &undo, &context)?, &context.setup) {
+        let (ready, started) = match (or_undo(prepared, &undo, &context)?, &context.setup) {
             (Prepared::Declined(decided), _) => {
                 decided.abandon(&context);
                 return Ok(None);
@@ -94,18 +88,10 @@ impl PendingStart {
                 lock(&setup.abandoned).extend(context.abandoned.map(|stream| (file, stream)));
                 return Ok(None);
             }
-            (Prepared::Absent, _) => (Beginning::Unopened, Started::Empty),
-            (Prepared::Uncopied(first_copy), _) => {
-                // That also records the transfer, which keeps another machine from starting empty.
-                if !may_claim() {
-                    undo.remove_folder(&context);
-                    return Ok(None);
-                }
-                (Beginning::Uncopied(first_copy), Started::Uploading)
-            }
-            (Prepared::Ready(ready, started), _) => (Beginning::Following(ready), started),
+            (Prepared::Absent, _) => (None, Started::Empty),
+            (Prepared::Ready(ready, started), _) => (Some(*ready), started),
         };
-        let mut capture = Capture::run(context, &url, folder_lock, beginning)?;
+        let mut capture = Capture::run(context, &url, folder_lock, ready)?;
         capture.started = started;
         Ok(Some(capture))
     }

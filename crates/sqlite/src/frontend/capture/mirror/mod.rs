@@ -21,7 +21,6 @@ use crate::local::engine::shared_file::Naming;
 use crate::local::engine::{
     AppendFailed, Ceiling, CommitShape, Engine, Layout, OpenError, OpenOptions, PageNumber, StopCode, StopReason,
 };
-use crate::local::outbox::detect::may_have_outbox;
 use crate::local::shared::Word;
 use crate::remote::handover::watch::OwnerWatch;
 use crate::remote::replicator::nodes::remember;
@@ -204,12 +203,6 @@ impl Mirror {
         let mut ages = Ages::default();
         ages.logged(engine.last_lsn(), Instant::now());
         Ok(Self { engine, replication, snapshots, owner, context: context.clone(), ages: Mutex::new(ages), history })
-    }
-
-    pub fn warn_of_outbox(&self) {
-        if may_have_outbox(&*self.engine.database(), self.engine.page_size()).unwrap_or(false) {
-            self.context.notice("outbox: its jobs stay in their table, because only the extension sends them");
-        }
     }
 
     /// What the mirror's own status shows as wrong.

@@ -17,7 +17,6 @@ use crate::frontend::capture::options::Retention;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Setup;
 use crate::frontend::capture::start::Started;
-use crate::frontend::capture::start::first_copy::{FirstCopy, is_being_copied};
 use crate::frontend::capture::unused_binding;
 use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
@@ -55,15 +54,6 @@ pub struct Capture {
     /// The folder in which the source was found.
     pub(crate) parent: Option<Identity>,
     pub(crate) folder_lock: Mutex<Option<Arc<dyn File>>>,
-}
-
-/// How far a start has got with its database.
-pub(crate) enum Beginning {
-    /// The worker looks for the file.
-    Unopened,
-    Uncopied(FirstCopy),
-    /// The mirror equals this image of the file.
-    Following(Box<(Mirror, Image)>),
 }
 
 /// A file that SQLite has put beside a database, perhaps only for a moment.
@@ -104,7 +94,7 @@ impl Capture {
         let mut context = Context::new(file, options).with_setup(setup);
         let folder_lock = Self::prepare_new_folder(&context, url).map_err(|error| context.naming_file(error))?;
         context.abandoned = lock(&abandoned).remove(file);
-        Self::run(context, url, folder_lock, Beginning::Unopened)
+        Self::run(context, url, folder_lock, None)
     }
 
     /// Returns the folder's lock.
@@ -151,21 +141,17 @@ impl Capture {
     /// Has no effect, because capture watches those files itself.
     pub fn note(&self, _sidecar: Sidecar) {}
 
-    pub(crate) fn run(context: Context, url: &str, folder_lock: Arc<dyn File>, beginning: Beginning) -> Result<Self> {
-        let starts_asleep = matches!(beginning, Beginning::Following(_))
-            && context.setup.as_ref().is_some_and(|setup| setup.starts_asleep);
-        let (mut first_copy, mut unchecked, mut first_lsn) = (None, None, 0);
-        let shared = match beginning {
-            Beginning::Unopened => Arc::new(Shared::new(&context, Machine::unopened())),
-            Beginning::Uncopied(copy) => {
-                let shared = Arc::new(Shared::new(&context, Machine::unopened()));
-                lock(&shared.queue).source = Some(copy.source.clone());
-                first_copy = Some(copy);
-                shared
-            }
-            Beginning::Following(ready) => {
-                let (mirror, image) = *ready;
-                first_lsn = mirror.engine.last_lsn();
+    pub(crate) fn run(
+        context: Context,
+        url: &str,
+        folder_lock: Arc<dyn File>,
+        ready: Option<(Mirror, Image)>,
+    ) -> Result<Self> {
+        let starts_asleep = ready.is_some() && context.setup.as_ref().is_some_and(|setup| setup.starts_asleep);
+        let (shared, unchecked, first_lsn) = match ready {
+            None => (Arc::new(Shared::new(&context, Machine::unopened())), None, 0),
+            Some((mirror, image)) => {
+                let first_lsn = mirror.engine.last_lsn();
                 let machine = if image.is_unchecked { Machine::checking } else { Machine::following };
                 let shared = Arc::new(Shared::new(&context, machine(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);
@@ -173,14 +159,12 @@ impl Capture {
                 queue.source = Some(image.source.clone());
                 queue.page_size = image.page_size;
                 drop(queue);
-                unchecked = image.is_unchecked.then_some(image);
-                shared
+                (shared, image.is_unchecked.then_some(image), first_lsn)
             }
         };
         let mut worker = Box::new(Worker::new(context.clone(), url, shared.clone(), shared.source()));
         super::open_gate::remove_mark(&context);
         worker.unchecked = unchecked;
-        worker.first_copy = first_copy;
         worker.publish_access();
         lock(&shared.queue).is_asleep = true;
         let capture = Self {
@@ -460,7 +444,7 @@ impl Capture {
         let context = &self.context;
         let name = context.source.database.strip_prefix(context.root()?).ok()?;
         let pattern = advice::quoted(format!("/{}", name.display()));
-        let is_stored = self.started == Started::Empty
+        let is_stored = self.first_lsn == 0
             && context.predecessor().is_none()
             && !self.shared.source().is_some_and(|source| source.reader().was_used)
             && !context.leaves_alone();
@@ -474,11 +458,7 @@ impl Capture {
 
     fn progress(&self, queue: &Queue) -> Progress {
         let progress = self.local_progress(queue);
-        let Some(mirror) = self.shared.mirror.get() else {
-            // The first copy waits for no request, so it gets the time of local work.
-            let is_copying = self.started == Started::Uploading && is_being_copied(&self.context.source.database);
-            return Progress { is_working: is_copying, ..progress };
-        };
+        let Some(mirror) = self.shared.mirror.get() else { return progress };
         let replicated = mirror.engine.progress();
         Progress {
             acknowledged_lsn: replicated.acknowledged_lsn,

@@ -6,7 +6,6 @@ use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::source::Ending;
-use crate::frontend::capture::start::Started;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::atomic::Ordering;
@@ -111,7 +110,7 @@ impl Capture {
         // A file that is only stored may be open for other reasons. So may a new one that SQLite has closed, as after
         // `mkstemp`. An idle connection could start no journal for it.
         let may_be_used =
-            self.started != Started::Empty || (source.reader().was_used && !was_closed) || self.context.leaves_alone();
+            self.first_lsn > 0 || (source.reader().was_used && !was_closed) || self.context.leaves_alone();
         let is_open = source.is_locked().unwrap_or(true) || (may_be_used && source.database.has_writer());
         !is_open
     }

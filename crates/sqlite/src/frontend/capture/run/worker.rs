@@ -21,7 +21,6 @@ use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Version;
 use crate::frontend::capture::recovery;
 use crate::frontend::capture::source::{Depth, Ending, Source};
-use crate::frontend::capture::start::first_copy::FirstCopy;
 use crate::local::engine::shared_file;
 use crate::sys::guard::lock;
 use highwater_client::code::{Class, Code, Coded as _};
@@ -79,7 +78,6 @@ pub(crate) struct Worker {
     is_saved_condition_stale: bool,
     /// The source as the start found it, if that did not read it.
     pub unchecked: Option<Image>,
-    pub first_copy: Option<FirstCopy>,
 }
 
 impl Worker {
@@ -104,7 +102,6 @@ impl Worker {
             saved_overwritten: false,
             is_saved_condition_stale: false,
             unchecked: None,
-            first_copy: None,
         }
     }
 
@@ -155,8 +152,7 @@ impl Worker {
         error
     }
 
-    fn end(&mut self, result: Result<()>) -> Result<()> {
-        self.first_copy = None;
+    fn end(&self, result: Result<()>) -> Result<()> {
         // If the database follows its `-wal`, no response needs a reset, and no state may be written into its folder.
         if self.context.root().is_some() && self.ending() == Some(Ending::WalLost) {
             std::thread::sleep(DELETION_GAP);

@@ -7,7 +7,6 @@ pub(super) mod copying;
 mod decision;
 mod download;
 mod examine;
-pub(super) mod first_copy;
 pub(super) mod install;
 mod lost_end;
 pub(super) mod rebuild;
@@ -28,11 +27,11 @@ use super::recovery;
 use crate::formats::meta::Meta;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
+use crate::local::outbox::detect::may_have_outbox;
 use crate::remote::handover;
 use crate::remote::replicator::StreamError;
 use decision::{Decision, Facts, MirrorState, Refusal, Stream, decide};
 use examine::Reads;
-use first_copy::FirstCopy;
 use highwater_client::StreamUrl;
 use highwater_client::code::{Code, Coded as _};
 use install::Replacement;
@@ -61,8 +60,6 @@ pub enum Started {
 pub(crate) enum Prepared {
     /// There is no database yet. The application creates it, because some skip their setup if the file exists.
     Absent,
-    /// The database is large, and its stream has nothing of it.
-    Uncopied(FirstCopy),
     Ready(Box<(Mirror, Image)>, Started),
     /// The caller did not allow the claim.
     Declined(Box<Decided>),
@@ -203,14 +200,8 @@ impl Start<'_> {
             Decision::Create => return Ok(Next::Done(Prepared::Absent)),
             Decision::Refuse(refusal) => return Err(self.refuse(survey, refusal)),
             Decision::Upload => {
-                let Some(source) = recovery::open_at_start(context)? else { return Ok(Next::Done(Prepared::Absent)) };
-                // A retired mirror is deleted only if the new one is known to have its last commit.
-                if self.retired.is_none()
-                    && let Some(first_copy) = FirstCopy::prepare(context, self.url, &source)?
-                {
-                    return Ok(Next::Done(Prepared::Uncopied(first_copy)));
-                }
-                let has_commit = rebuild::upload(context, self.url, &source, context.abandoned.as_ref())?;
+                let source = recovery::open_at_start(context)?;
+                let has_commit = source.map_or(Ok(false), |source| rebuild::upload(context, self.url, &source))?;
                 if !has_commit {
                     return Ok(Next::Done(Prepared::Absent));
                 }
@@ -348,7 +339,9 @@ impl Start<'_> {
             stream::claim(context, &mirror, is_reachable)
         });
         if is_claimed {
-            mirror.warn_of_outbox();
+            if may_have_outbox(&*mirror.engine.database(), meta.binding.page_size).unwrap_or(false) {
+                context.notice("outbox: its jobs stay in their table, because only the extension sends them");
+            }
             let restores = matches!(plan, reconcile::Plan::Replace(_));
             let image = reconcile::apply(context, &mirror, plan)?;
             let started = if meta.acknowledged_lsn == 0 {

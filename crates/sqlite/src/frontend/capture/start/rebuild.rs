@@ -10,7 +10,7 @@ use crate::frontend::capture::mirror::stage::mark_as_wal;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::source::{Source, Target, View};
 use crate::local::bind::fresh::empty_page;
-use crate::local::bind::{self, BindOptions, BoundStream};
+use crate::local::bind::{self, BindOptions};
 use crate::local::engine::open::{Recovery, open_meta, remove_if_exists};
 use crate::local::engine::pages::PageTable;
 use crate::local::engine::{Layout, wall};
@@ -31,19 +31,13 @@ const BLANK_PAGE_SIZE: u32 = 4_096;
 
 /// Binds a copy of the source to an empty stream. Returns `false` if the source has no commit.
 ///
-/// `stream` is the one at `url`, if that is known to have no commit. A failure leaves nothing behind, since the disk may
-/// be full.
-pub(in crate::frontend::capture) fn upload(
-    context: &Context,
-    url: &str,
-    source: &Source,
-    stream: Option<&BoundStream>,
-) -> Result<bool> {
+/// A failure leaves nothing behind, since the disk may be full.
+pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, source: &Source) -> Result<bool> {
     // A start retires a mirror before another takes its place, but the program can copy one here at any time.
     if context.has_mirror()? {
         return Err(OwnMirror::displaced(context).into());
     }
-    let bound = bind_copy(context, url, source, stream);
+    let bound = bind_copy(context, url, source);
     if !context.has_mirror()? {
         drop(fs::remove_file(&context.mirror.database));
         drop(fs::remove_dir_all(&context.mirror.log));
@@ -51,11 +45,11 @@ pub(in crate::frontend::capture) fn upload(
     bound
 }
 
-fn bind_copy(context: &Context, url: &str, source: &Source, stream: Option<&BoundStream>) -> Result<bool> {
+fn bind_copy(context: &Context, url: &str, source: &Source) -> Result<bool> {
     let Context { disk, mirror: layout, .. } = context;
     remove_if_exists(&**disk, &layout.database)?;
     let view = source.view().map_err(|error| context.unreadable(error))?;
-    require_upload_space(context, &view)?;
+    context.require_space(upload_bytes(&view)?, "for capture's copy and its first upload")?;
     // Binding syncs the copy, after it has logged it.
     let (copy, view) = copy_source(context, source, &layout.database)?;
     if view.pages == 0 {
@@ -68,7 +62,7 @@ fn bind_copy(context: &Context, url: &str, source: &Source, stream: Option<&Boun
     State::following(context, Some(source.database.id())).save(context)?;
     let page_bytes = u64::from(view.page_size);
     let mut progress = |done, total| context.progress("logging", done * page_bytes, total * page_bytes);
-    if let Some(stream) = stream {
+    if let Some(stream) = &context.abandoned {
         bind::bind(disk, &layout.database, BindOptions::default(), stream, &mut progress)?;
     }
     match bind_with(disk, &layout.database, url, BindOptions::default(), context.client(), &mut progress) {
@@ -87,10 +81,6 @@ fn bind_copy(context: &Context, url: &str, source: &Source, stream: Option<&Boun
             Ok(true)
         }
     }
-}
-
-pub(super) fn require_upload_space(context: &Context, view: &View) -> Result<()> {
-    context.require_space(upload_bytes(view)?, "for capture's copy and its first upload")
 }
 
 /// The mirror and its compressed first commit. The estimate is a tenth low, so that it refuses no start that fits.

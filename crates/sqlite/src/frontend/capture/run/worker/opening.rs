@@ -1,4 +1,4 @@
-//! Gives a mirror to a database that has appeared while the application runs, or that its start has not copied.
+//! Opens a database that has appeared while the application runs, and gives it a mirror.
 
 use super::Worker;
 use crate::frontend::capture::context::Result;
@@ -25,8 +25,6 @@ const FIRST_COMMIT: u64 = 1;
 impl Worker {
     pub(super) fn open(&mut self, is_awaited: bool) -> Result<Outcome> {
         let mirror = self.make_mirror(is_awaited);
-        // Also after a failure, which may last. Other commands then report it instead of waiting.
-        let first_copy = self.first_copy.take();
         // Nothing shows how a new file was written before it was found. A program that has locked it, and has then
         // written nothing throughout a comparison, may keep that lock for good.
         if let (Err(error), Some(source)) = (&mirror, &self.source)
@@ -38,10 +36,6 @@ impl Worker {
         let responded_at = lock(&self.shared.queue).responded_at;
         self.monitor.check_use(&self.context, None, responded_at);
         let Some(mirror) = mirror else { return Ok(Outcome::NoDatabase) };
-        if first_copy.is_some() {
-            mirror.warn_of_outbox();
-        }
-        drop(first_copy);
         mirror.replication.push();
         let mut queue = lock(&self.shared.queue);
         queue.page_size = mirror.engine.page_size();
@@ -75,8 +69,7 @@ impl Worker {
             }
         }
         if !self.context.has_mirror()? {
-            let stream = self.first_copy.as_ref().map(|copy| &copy.stream).or(self.context.abandoned.as_ref());
-            let uploaded = upload(&self.context, &self.url, &source, stream);
+            let uploaded = upload(&self.context, &self.url, &source);
             if uploaded.as_ref().map_or_else(|error| error.kind() == Code::NotADatabase, |has_commit| !has_commit) {
                 source.note_emptied();
             }

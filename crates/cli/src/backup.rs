@@ -20,7 +20,7 @@ use highwater_host::Secrets;
 use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Findings, Local};
 use highwater_node::data_dir::cluster_file::{self, ClusterFile};
 use highwater_node::data_dir::rehearsal;
-use highwater_node::offsite::{Bucket, Error as OffsiteError, choose, line_changes, upload_backup};
+use highwater_node::offsite::{Bucket, Error as OffsiteError, Point, choose, line_changes, upload_backup};
 use highwater_node::{ColdOptions, Config, Node, OpenError};
 use highwater_server::serve::include_pds;
 use highwater_sqlite::capture::quoted;
@@ -106,16 +106,21 @@ fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String>
             "highwater: the bucket has writes that this backup lacks. Until a server adds a newer point, a restore asks \
              which one you mean; this one is --point {id}"
         );
-    } else if let Some(own) = points.iter().find(|point| point.id() == id)
-        && let Some(change) = line_changes(bucket, &points, own).iter().flatten().find(|change| change.at == own.time)
-    {
+    } else if let Some(left) = left_behind(bucket, &points, &id) {
         eprintln!(
-            "highwater: warning: this backup does not continue the last one. If its server is a copy, such as staging, \
-             restore the original with --point {} and give the copy another prefix",
-            change.last.id()
+            "highwater: warning: the newest backup does not continue the one before it. If its server is a copy, such as \
+             staging, restore the original with --point {left} and give the copy another prefix. After a real rollback \
+             or recovery, restores name that point until you delete it"
         );
     }
     Ok(id)
+}
+
+/// The point that the new point `id` does not continue, or that point itself if a later one does not continue it.
+fn left_behind(bucket: &Bucket, points: &[Point], id: &str) -> Option<String> {
+    let own = points.iter().find(|point| point.id() == id)?;
+    let changes = line_changes(bucket, points, &choose(points, None).ok()?).ok()?;
+    changes.iter().find(|change| change.at == own.time || change.last == *own).map(|change| change.last.id())
 }
 
 fn create(arguments: BackupArguments, server: &str, bucket: Option<&Bucket>) -> Result<()> {

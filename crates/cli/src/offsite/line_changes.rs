@@ -29,7 +29,7 @@ pub fn report(
         let activity = if is_earlier { "backed up here before --at" } else { "backs up here" };
         let choice = if chosen.kind == Kind::Manual {
             "This restore takes a later manual backup, which may be of that server or of a copy, such as staging"
-        } else if other.kind == Kind::Manual && other.is_second() {
+        } else if other.kind == Kind::Manual && other.is_second() && other.time > chosen.time {
             "This restore follows the backup's owner, and not a later manual backup that does not continue it. That may \
              be of a copy, or of the real server after a rollback or a restore"
         } else if other.history() == chosen.history() && other.line() == chosen.line() {

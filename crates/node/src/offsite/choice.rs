@@ -86,9 +86,10 @@ pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
             others.push(tip);
         }
     }
-    // A second writer's manual point may be of the real server, until the owner adds a later one.
-    let is_later_manual = |point: &&Point| point.kind == Kind::Manual && point.is_second() && point.time > chosen.time;
-    others.extend(points.iter().rfind(is_later_manual));
+    // A second writer's manual point may be of the real server, until a takeover and a later point of the owner.
+    let is_unsettled =
+        |point: &&Point| point.time > chosen.time || point.record.is_some_and(|record| record.next_takeover.is_none());
+    others.extend(points.iter().filter(|point| point.kind == Kind::Manual && point.is_second()).rfind(is_unsettled));
     others
 }
 

@@ -20,10 +20,15 @@ use highwater_cluster::PartitionId;
 
 type MetaOf<'a> = &'a mut dyn FnMut(PartitionId) -> Result<Option<CheckpointMeta>, Error>;
 
-/// The default restore point, if it is a manual one, and the checkpoints from `meta_of` lack some of its writes or were
-/// restored since. A damaged point shows nothing.
-pub(super) fn find(bucket: &Bucket, listing: &Listing, meta_of: MetaOf<'_>) -> Result<Option<Point>, Error> {
-    let Some(point) = choose(&listing.points, None).ok().filter(|point| point.kind == Kind::Manual) else {
+/// The default restore point for the time `at`, if it is a manual one, and the checkpoints from `meta_of` lack some of its
+/// writes or were restored since. A damaged point shows nothing.
+pub(super) fn find(
+    bucket: &Bucket,
+    listing: &Listing,
+    at: Option<Millis>,
+    meta_of: MetaOf<'_>,
+) -> Result<Option<Point>, Error> {
+    let Some(point) = choose(&listing.points, at).ok().filter(|point| point.kind == Kind::Manual) else {
         return Ok(None);
     };
     match is_left_behind(bucket, &point, meta_of) {
@@ -38,7 +43,7 @@ pub(super) fn find(bucket: &Bucket, listing: &Listing, meta_of: MetaOf<'_>) -> R
 pub(super) fn find_for(bucket: &Bucket, listing: &Listing, source: &mut dyn Source) -> Result<Option<Point>, Error> {
     let topology = source.topology();
     let spools = active_spools(&topology);
-    find(bucket, listing, &mut |id| {
+    find(bucket, listing, None, &mut |id| {
         // The control group shows the creation of a spool that this server never had.
         if matches!(id, PartitionId::Spool(spool) if !spools.contains(&spool) || is_unused_spool(id, &topology)) {
             return Ok(None);
@@ -57,14 +62,51 @@ pub(super) fn note(bucket: &Bucket, point: &Point, writer: Writer, at: Millis) -
     bucket.put_markers(POINTS, [line::left_marker(point.writer(), at)])
 }
 
+/// Compares a stored manual point with those that [`find`] has not seen in `before`, and marks the earlier of each pair
+/// that has diverged. Of two uploads that overlap, the one that ends last sees the other.
+pub(super) fn note_overlaps(bucket: &Bucket, before: &Listing, own: &Point, meta_of: MetaOf<'_>) -> Result<(), Error> {
+    let points = bucket.points()?;
+    let is_contender = |point: &&Point| point.kind == Kind::Manual && !point.is_second();
+    if !points.iter().filter(is_contender).any(|point| point.run == own.run) {
+        return Ok(());
+    }
+    for other in points.iter().filter(is_contender).filter(|other| other.run != own.run) {
+        let is_unseen = other.time >= own.time || !before.has_points_of(other.writer());
+        if is_unseen && has_diverged(bucket, other, meta_of)? {
+            // With equal times, a restore may take either.
+            let pairs = [(own, other), (other, own)].into_iter().filter(|(left, next)| left.time <= next.time);
+            bucket.put_markers(POINTS, pairs.map(|(left, next)| line::left_marker(left.writer(), next.time)))?;
+        }
+    }
+    Ok(())
+}
+
+/// Overlapping backups of one server may each be ahead in some log, but never both in the same one.
+fn has_diverged(bucket: &Bucket, point: &Point, meta_of: MetaOf<'_>) -> Result<bool, Error> {
+    any_partition(bucket, point, meta_of, |id, saved, own| {
+        lacks_entries(id, saved.clone(), own.clone()) && lacks_entries(id, own, saved)
+    })
+}
+
 fn is_left_behind(bucket: &Bucket, point: &Point, meta_of: MetaOf<'_>) -> Result<bool, Error> {
+    any_partition(bucket, point, meta_of, |id, saved, own| {
+        restores_in(id, &own) > restores_in(id, &saved) || lacks_entries(id, saved, own)
+    })
+}
+
+/// `test` gets the point's checkpoint, and then the one from `meta_of`.
+fn any_partition(
+    bucket: &Bucket,
+    point: &Point,
+    meta_of: MetaOf<'_>,
+    test: fn(PartitionId, CheckpointMeta, CheckpointMeta) -> bool,
+) -> Result<bool, Error> {
     let mut unavailable = None;
     for (name, part) in &bucket.manifest(point)?.parts {
         let Some(id) = PartitionId::from_name(name) else { continue };
         let Some(saved) = read_saved_meta(bucket, point.run.history, id, part)? else { continue };
         match meta_of(id) {
-            Ok(Some(own)) if restores_in(id, &own) > restores_in(id, &saved) => return Ok(true),
-            Ok(Some(own)) if lacks_entries(id, saved, own.clone()) => return Ok(true),
+            Ok(Some(own)) if test(id, saved, own.clone()) => return Ok(true),
             Ok(_) => {}
             // Another partition may still show that writes are missing.
             Err(error) => unavailable = Some(error),

@@ -92,14 +92,17 @@ pub fn upload_backup(
             bucket.put_markers(POINTS, [record.name()])?;
         }
     }
-    // Of two backups that overlap, the earlier may be uploaded last.
-    if let Some(point) = left_behind::find(bucket, &listing, &mut |id| Ok(meta_of(id)))?.filter(|it| it.time <= time) {
+    if let Some(point) = left_behind::find(bucket, &listing, Some(time), &mut |id| Ok(meta_of(id)))? {
         left_behind::note(bucket, &point, run.writer(), time)?;
     }
-    let backup::Manifest { cluster_id, node, groups, .. } = backup;
+    let (cluster_id, node, groups) = (backup.cluster_id.clone(), backup.node, backup.groups);
     let point = Point::new(run, 1, time, Kind::Manual);
     let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
     bucket.put_manifest(&point, &draw_salt(&mut draw), &manifest)?;
+    // The point is stored, and the next backup compares again.
+    if let Err(error) = left_behind::note_overlaps(bucket, &listing, &point, &mut |id| Ok(meta_of(id))) {
+        tracing::warn!(%error, "the backup was not compared with those that overlap it");
+    }
     Ok(point.id())
 }
 

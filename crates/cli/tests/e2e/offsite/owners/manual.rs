@@ -173,3 +173,50 @@ fn server_that_begins_to_use_offsite_continues_its_manual_points() {
     let (output, notes) = restore(&bucket);
     assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real", false), "{}", output.stderr);
 }
+
+/// Production and a copy of it without `offsite`, which have both written since production's manual backup.
+fn with_diverged_copy(bucket: &Bucket) -> [Server; 2] {
+    let mut production = Server::new(bucket.folder.parent().expect("a parent"));
+    production.restart();
+    append(&base(&production), "old ");
+    bucket.run(&["backup", &base(&production)], &[]).ok();
+    production.terminate();
+    let mut staging = staging_for(&production, bucket);
+    copy_folder(&production.data, &staging.data);
+    for (server, note) in [(&mut production, "real"), (&mut staging, "test")] {
+        server.restart();
+        append(&base(server), note);
+    }
+    [production, staging]
+}
+
+/// Regression: a copied crontab fires at the same time, and neither backup saw the other's point.
+#[test]
+fn overlapping_backups_of_a_server_and_its_copy_name_each_other() {
+    for _ in 0..4 {
+        let folder = folder();
+        let bucket = &Bucket::new(folder.path());
+        let urls = with_diverged_copy(bucket).map(|server| (base(&server), server));
+        let outputs = std::thread::scope(|scope| {
+            let backups = urls.each_ref().map(|(url, _)| scope.spawn(move || bucket.run(&["backup", url], &[])));
+            backups.map(|backup| backup.join().expect("it ends").stderr)
+        });
+        assert!(outputs.iter().any(|stderr| stderr.contains("does not continue")), "{outputs:?}");
+        restore(bucket).0.fails(0, &["warning: the line of writes changed"]);
+    }
+}
+
+/// Regression: the copy's next point ended the warning.
+#[test]
+fn copy_with_offsite_does_not_hide_the_manual_backups_of_its_original() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [production, mut staging] = with_diverged_copy(&bucket);
+    staging.terminate();
+    staging.options = bucket.flags("100ms").map(str::to_owned).into();
+    staging.restart();
+    append_and_wait(&base(&staging), " and");
+    bucket.run(&["backup", &base(&production)], &[]).fails(0, &["only with --point"]);
+    append_and_wait(&base(&staging), " more");
+    assert_restores_with(&bucket, "may lack the other's writes", ["old test and more", "old real"]);
+}

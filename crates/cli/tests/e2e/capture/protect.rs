@@ -162,7 +162,8 @@ fn recipes_are_valid_and_their_commands_run() {
         ProcessOutput::of(program("/usr/bin/systemd-analyze").args(["verify", "--man=no", text(&file)]), b"");
     assert!(verified.status == 0 && !verified.stderr.contains("notes.service"), "{}", verified.stderr);
 
-    let commands = Vec::from_iter(PAGE.lines().filter(|line| line.contains("protect") && line.contains("--gate")));
+    let code = PAGE.split("```").skip(1).step_by(2).flat_map(str::lines);
+    let commands = Vec::from_iter(code.filter(|line| line.contains("protect") && line.contains("--gate")));
     assert_eq!(commands.len(), 3);
     let bucket = format!("file://{}", text(&site.path("bucket")));
     let key = site.path("encryption.key");

@@ -29,6 +29,8 @@ const HANDOVER_POLL: Duration = Duration::from_secs(2);
 const SUCCESSOR_POLL: Duration = Duration::from_millis(500);
 /// Longer than the repetition of one lost request.
 const SLOW_CHECK: Duration = Duration::from_secs(3);
+/// A database that is renamed before its logs lingers until they follow.
+const RENAME_GAP: Duration = Duration::from_millis(600);
 
 /// The driver's state after its last step.
 #[derive(Clone, Default)]
@@ -55,6 +57,7 @@ pub(crate) struct Captures {
     roster: Option<Mutex<Roster>>,
     /// When the idle check of `stream` began, while it runs.
     asked_at: Mutex<Option<Instant>>,
+    lingering_warning_at: Mutex<Option<Instant>>,
     started: Instant,
 }
 
@@ -72,6 +75,7 @@ impl Captures {
             driver: Mutex::new(Driver::new(ready.tree, launcher)),
             view: Mutex::default(),
             asked_at: Mutex::default(),
+            lingering_warning_at: Mutex::default(),
             roster: ready.roster.map(Mutex::new),
             stream: ready.stream.map(|stream| ready.ownerships[0].starts.get_or_init(|| Arc::new(stream)).clone()),
             ownerships: ready.ownerships,
@@ -155,9 +159,7 @@ impl Captures {
         }
         let postponed = driver.machine.postponed().values().next().cloned();
         let lingering = driver.machine.lingering().first().map(|file| verdict::of_lingering(file));
-        if let Some(condition) = lingering.as_ref().filter(|_| self.view.locked().lingering != lingering) {
-            log!("warning: {}", condition.message);
-        }
+        self.warn_of_lingering(lingering.as_ref());
         if let Some(files) = &self.files {
             files.show_postponed(postponed.as_ref().map(Condition::of).or_else(|| lingering.clone()));
         }
@@ -181,6 +183,19 @@ impl Captures {
             has_ended: driver.machine.has_ended(),
         };
         decision
+    }
+
+    /// Warns once, and only if the condition lasts. The verdict shows it at once.
+    fn warn_of_lingering(&self, lingering: Option<&Condition>) {
+        let mut warn_at = self.lingering_warning_at.locked();
+        if self.view.locked().lingering.as_ref() != lingering {
+            *warn_at = Some(Instant::now() + RENAME_GAP);
+        }
+        if let Some(condition) = lingering
+            && warn_at.take_if(|at| *at <= Instant::now()).is_some()
+        {
+            log!("warning: {}", condition.message);
+        }
     }
 
     fn follow_members(&self, alarms: &Receiver<()>) {

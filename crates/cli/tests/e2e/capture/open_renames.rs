@@ -46,7 +46,11 @@ fn connection_goes_on_under_the_new_name_of_its_files_or_folder() {
         ("", "data/old", "data/new", &[""], "data/new/a.db"),
     ] {
         let (place, gated, open) = with_open_database(flags, "WAL");
-        rename(&place, from, to, suffixes);
+        for suffix in suffixes {
+            rename(&place, from, to, &[suffix]);
+            // Capture sees each step, as it may between several `mv` commands.
+            std::thread::sleep(std::time::Duration::from_millis(60));
+        }
         // The rename takes effect without a further commit.
         confirm(&gated);
         assert!(!gated.capture.log().contains("while it was open"));

@@ -197,7 +197,15 @@ fn is_disputed(owner: &Record, tips: &[Point], points: &[Point]) -> bool {
 /// The newest point of each server up to the time `at`, without those that the owner's record rules out.
 fn eligible_tips(points: &[Point], at: Option<Millis>) -> Vec<Point> {
     let mut candidates = at.map_or_else(|| points.to_vec(), |at| past::as_corrected(points, at));
-    let Some(owner) = owner_record(&candidates) else { return tips_at(&candidates, at) };
+    let Some(owner) = owner_record(&candidates) else {
+        // A manual point is ended by one that continues it, which counts for as long as that exists.
+        let is_replaced = |point: &Point| {
+            let ends_it = |next: &Point| next.kind == Kind::Manual && Some(next.time) == point.line_ended_at;
+            point.kind == Kind::Manual && at.is_none() && points.iter().any(ends_it)
+        };
+        candidates.retain(|point| !is_replaced(point));
+        return tips_at(&candidates, at);
+    };
     candidates.retain(|point| is_contender(point, &owner, at));
     let mut tips = tips_at(&candidates, at);
     let is_owners = |tip: &Point| tip.writer() == owner.writer;

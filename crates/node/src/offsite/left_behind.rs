@@ -9,7 +9,7 @@ use super::comparison::read_saved_meta;
 use super::error::Error;
 use super::line;
 use super::listing::Listing;
-use super::partition::{CheckpointMeta, export_meta, lacks_entries, restores_in};
+use super::partition::{CheckpointMeta, contains_log, export_meta, lacks_entries, restores_in};
 use super::point::{Kind, Point};
 use super::source::Source;
 use super::writer::Writer;
@@ -21,20 +21,21 @@ use highwater_cluster::PartitionId;
 type MetaOf<'a> = &'a mut dyn FnMut(PartitionId) -> Result<Option<CheckpointMeta>, Error>;
 
 /// The default restore point for the time `at`, if it is a manual one, and the checkpoints from `meta_of` lack some of its
-/// writes or were restored since. A damaged point shows nothing.
+/// writes or were restored since. A damaged point is passed over.
 pub(super) fn find(
     bucket: &Bucket,
     listing: &Listing,
     at: Option<Millis>,
     meta_of: MetaOf<'_>,
 ) -> Result<Option<Point>, Error> {
-    let Some(point) = choose(&listing.points, at).ok().filter(|point| point.kind == Kind::Manual) else {
-        return Ok(None);
-    };
-    match is_left_behind(bucket, &point, meta_of) {
-        Err(error) if error.is_damage() => Ok(None),
-        found => Ok(found?.then_some(point)),
+    let mut points = listing.points.clone();
+    while let Some(point) = choose(&points, at).ok().filter(|point| point.kind == Kind::Manual) {
+        match is_left_behind(bucket, &point, meta_of) {
+            Err(error) if error.is_damage() => points.retain(|other| other.run != point.run),
+            found => return Ok(found?.then_some(point)),
+        }
     }
+    Ok(None)
 }
 
 /// As [`find`], for a running server.
@@ -64,21 +65,54 @@ pub(super) fn note(bucket: &Bucket, point: &Point, writer: Writer, at: Millis) -
 
 /// Compares a stored manual point with those that [`find`] has not seen in `before`, and marks the earlier of each pair
 /// that has diverged. Of two uploads that overlap, the one that ends last sees the other.
-pub(super) fn note_overlaps(bucket: &Bucket, before: &Listing, own: &Point, meta_of: MetaOf<'_>) -> Result<(), Error> {
+///
+/// If `own` is complete, it also ends each manual point that it continues and that has a later time.
+pub(super) fn note_overlaps(
+    bucket: &Bucket,
+    before: &Listing,
+    own: &Point,
+    is_complete: bool,
+    meta_of: MetaOf<'_>,
+) -> Result<(), Error> {
     let points = bucket.points()?;
-    let is_contender = |point: &&Point| point.kind == Kind::Manual && !point.is_second();
-    if !points.iter().filter(is_contender).any(|point| point.run == own.run) {
+    let mut others = Vec::from_iter(points.iter().copied().filter(|it| it.kind == Kind::Manual && !it.is_second()));
+    if others.iter().all(|point| point.run != own.run) {
         return Ok(());
     }
-    for other in points.iter().filter(is_contender).filter(|other| other.run != own.run) {
-        let is_unseen = other.time >= own.time || !before.has_points_of(other.writer());
-        if is_unseen && has_diverged(bucket, other, meta_of)? {
-            // With equal times, a restore may take either.
-            let pairs = [(own, other), (other, own)].into_iter().filter(|(left, next)| left.time <= next.time);
-            bucket.put_markers(POINTS, pairs.map(|(left, next)| line::left_marker(left.writer(), next.time)))?;
+    others.retain(|other| other.run != own.run && other.line_ended_at.is_none());
+    // A server may have begun to use `offsite` during the upload.
+    others.extend(choose(&points, None).ok().filter(|point| point.kind != Kind::Manual));
+    for other in others.iter().filter(|other| other.time >= own.time || !before.has_points_of(other.writer())) {
+        match markers_for(bucket, own, other, is_complete, meta_of) {
+            Err(error) if error.is_damage() => {}
+            markers => bucket.put_markers(POINTS, markers?)?,
         }
     }
     Ok(())
+}
+
+fn markers_for(
+    bucket: &Bucket,
+    own: &Point,
+    other: &Point,
+    is_complete: bool,
+    meta_of: MetaOf<'_>,
+) -> Result<Vec<String>, Error> {
+    if has_diverged(bucket, other, meta_of)? {
+        // With equal times, a restore may take either.
+        let is_left = |(left, next): &(&Point, &Point)| left.kind == Kind::Manual && left.time <= next.time;
+        let pairs = [(own, other), (other, own)].into_iter().filter(is_left);
+        return Ok(pairs.map(|(left, next)| line::left_marker(left.writer(), next.time)).collect());
+    }
+    let is_misdated = other.kind == Kind::Manual && other.time > own.time;
+    let is_replaced = is_complete && is_misdated && is_continued(bucket, other, meta_of)?;
+    Ok(Vec::from_iter(is_replaced.then(|| line::end_marker(other, own.time))))
+}
+
+/// Whether every log is known to contain that of the point, and no restore lies between them.
+fn is_continued(bucket: &Bucket, point: &Point, meta_of: MetaOf<'_>) -> Result<bool, Error> {
+    let differs = |id, saved, own| restores_in(id, &own) != restores_in(id, &saved) || !contains_log(id, saved, own);
+    Ok(!any_partition(bucket, point, meta_of, differs)?)
 }
 
 /// Overlapping backups of one server may each be ahead in some log, but never both in the same one.

@@ -99,8 +99,9 @@ pub fn upload_backup(
     let point = Point::new(run, 1, time, Kind::Manual);
     let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
     bucket.put_manifest(&point, &draw_salt(&mut draw), &manifest)?;
+    let is_complete = manifest.defects().is_empty();
     // The point is stored, and the next backup compares again.
-    if let Err(error) = left_behind::note_overlaps(bucket, &listing, &point, &mut |id| Ok(meta_of(id))) {
+    if let Err(error) = left_behind::note_overlaps(bucket, &listing, &point, is_complete, &mut |id| Ok(meta_of(id))) {
         tracing::warn!(%error, "the backup was not compared with those that overlap it");
     }
     Ok(point.id())

@@ -220,3 +220,43 @@ fn copy_with_offsite_does_not_hide_the_manual_backups_of_its_original() {
     append_and_wait(&base(&staging), " more");
     assert_restores_with(&bucket, "may lack the other's writes", ["old test and more", "old real"]);
 }
+
+/// Regression: without an owner, a restore returned the misdated point in place of every later one.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn manual_backup_replaces_one_that_it_continues_whatever_their_times() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = Server::new(folder.path());
+    server.preload = Some(shim::build(folder.path()));
+    let jump = Injected::clock_ahead(&server.data);
+    server.restart();
+    append(&base(&server), "old ");
+    bucket.run(&["backup", &base(&server)], &[]).ok();
+    server.kill();
+    drop(jump);
+    server.restart();
+    for (note, expected) in [("real", "old real"), (" too", "old real too")] {
+        append(&base(&server), note);
+        bucket.run(&["backup", &base(&server)], &[]).ok();
+        let (output, notes) = restore(&bucket);
+        assert_eq!((notes.as_str(), output.stderr.contains("warning")), (expected, false), "{}", output.stderr);
+    }
+}
+
+/// Regression: a damaged newest point showed no missing write.
+#[test]
+fn copy_is_compared_with_the_last_intact_manual_point() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [production, staging] = with_diverged_copy(&bucket);
+    let back_up = || bucket.run(&["backup", &base(&production)], &[]).json()["point"].take();
+    let entries = || std::fs::read_dir(&bucket.folder).expect("listed").map(|entry| entry.expect("read").path());
+    let intact = back_up();
+    let before = Vec::from_iter(entries());
+    back_up();
+    let newest = entries().find(|path| !before.contains(path)).expect("the data of the second point");
+    std::fs::remove_dir_all(newest).expect("removed");
+    bucket.run(&["backup", &base(&staging)], &[]).ok();
+    restore(&bucket).0.fails(0, &[&format!("--point {} ", intact.as_str().expect("a point"))]);
+}

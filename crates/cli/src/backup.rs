@@ -20,7 +20,9 @@ use highwater_host::Secrets;
 use highwater_node::backup::{self, AbsentGroup, BackupFault, BackupPlan, Copied, CopyError, Findings, Local};
 use highwater_node::data_dir::cluster_file::{self, ClusterFile};
 use highwater_node::data_dir::rehearsal;
-use highwater_node::offsite::{Bucket, Error as OffsiteError, Point, choose, line_changes, upload_backup};
+use highwater_node::offsite::{
+    Bucket, Error as OffsiteError, ManualBackup, Point, choose, line_changes, upload_manual,
+};
 use highwater_node::{ColdOptions, Config, Node, OpenError};
 use highwater_server::serve::include_pds;
 use highwater_sqlite::capture::quoted;
@@ -63,10 +65,15 @@ pub fn run(mut arguments: BackupArguments, server: &str) -> Result<()> {
     let bucket =
         offsite::open_for_writing(to, arguments.key.offsite_key_file.as_deref(), arguments.offsite_unencrypted)?;
     // Fail before the copy if the bucket does not work.
-    bucket.points().map_err(offsite::failure)?;
+    let points_before = bucket.points().map_err(offsite::failure)?;
     let temporary = temporary_directory()?;
     *to = temporary.path().join("backup").display().to_string();
-    create(arguments, server, Some(&bucket))
+    create(arguments, server, Some(&Destination { bucket, points_before }))
+}
+
+struct Destination {
+    bucket: Bucket,
+    points_before: Vec<Point>,
 }
 
 /// Where a backup is verified on its way to or from a bucket.
@@ -75,7 +82,8 @@ fn temporary_directory() -> Result<tempfile::TempDir> {
 }
 
 /// Uploads a verified backup directory, and returns the ID of its restore point.
-fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String> {
+fn upload(destination: &Destination, folder: &Path, taken: &TakenBackup) -> Result<String> {
+    let Destination { bucket, points_before } = destination;
     let faults = Vec::from_iter(taken.pds_error.clone().map(|why| AbsentGroup { group: "pds".to_owned(), why }));
     let cluster_id = &taken.copied.manifest.cluster_id;
     if rehearsal::is_backup_id(cluster_id)
@@ -90,9 +98,14 @@ fn upload(bucket: &Bucket, folder: &Path, taken: &TakenBackup) -> Result<String>
     let total = taken.copied.manifest.bytes();
     let mut progress = Progress::new("uploading");
     let mut report = |bytes| progress.set(bytes, total);
+    let manual = ManualBackup {
+        folder,
+        faults: &faults,
+        may_lack_jobs: taken.may_lack_jobs,
+        points_before: Some(points_before),
+    };
     let id =
-        upload_backup(bucket, &OsDisk::new(), folder, &faults, taken.may_lack_jobs, &mut SystemRandom, &mut report)
-            .map_err(offsite::failure)?;
+        upload_manual(bucket, &OsDisk::new(), &manual, &mut SystemRandom, &mut report).map_err(offsite::failure)?;
     drop(progress);
     let points = bucket.points().unwrap_or_default();
     if points.iter().any(|point| point.id() == id && point.is_second()) {
@@ -123,7 +136,7 @@ fn left_behind(bucket: &Bucket, points: &[Point], id: &str) -> Option<String> {
     changes.iter().find(|change| change.at == own.time || change.last == *own).map(|change| change.last.id())
 }
 
-fn create(arguments: BackupArguments, server: &str, bucket: Option<&Bucket>) -> Result<()> {
+fn create(arguments: BackupArguments, server: &str, destination: Option<&Destination>) -> Result<()> {
     let BackupArguments { mut url_and_directory, data, object_store, since, except_damaged, json, .. } = arguments;
     if url_and_directory.last().is_some_and(|to| crate::values::url(to).contains("://")) {
         return Err(usage_error(
@@ -166,12 +179,12 @@ fn create(arguments: BackupArguments, server: &str, bucket: Option<&Bucket>) -> 
             take_again("a node had corrupt data; taking the backup again from other replicas")?;
     }
     let mut point = None;
-    if let Some(bucket) = bucket {
+    if let Some(destination) = destination {
         if !except_damaged || !verified.faults.iter().all(is_in_data_file) {
             ensure_intact(&to, &verified.faults).context("nothing was uploaded")?;
         }
-        point = Some(upload(bucket, &to, &taken)?);
-        to = bucket.url().into();
+        point = Some(upload(destination, &to, &taken)?);
+        to = destination.bucket.url().into();
     }
     let TakenBackup { copied, pds_error, may_lack_jobs } = taken;
     let instead = pds_error.as_ref().map(|_| "back up the PDS separately with `highwater pds backup`");

@@ -2,7 +2,9 @@
 
 use super::arguments::PointArguments;
 use crate::output;
-use highwater_node::offsite::{Bucket, Cause, Kind, LineChange, Point, line_changes, other_writers_at};
+use highwater_node::offsite::{
+    Bucket, Cause, Kind, LineChange, Point, line_changes, misdated_manual_point, other_writers_at,
+};
 use highwater_sqlite::capture::quoted;
 use serde_json::{Value, json};
 
@@ -23,7 +25,7 @@ pub fn report(
     let url = quoted(bucket.url());
     let key_file = arguments.key.offsite_key_file.as_ref();
     let key_flag = key_file.map_or(String::new(), |file| format!(" --offsite-key-file {}", quoted(file.display())));
-    let others = other_writers_at(points, chosen, arguments.at);
+    let mut others = other_writers_at(points, chosen, arguments.at);
     for other in &others {
         let is_earlier = arguments.at.is_some_and(|at| other.time <= at);
         let activity = if is_earlier { "backed up here before --at" } else { "backs up here" };
@@ -49,6 +51,16 @@ pub fn report(
             output::time(other.time.0),
             other.id()
         );
+    }
+    if let Some(manual) = find_misdated(bucket, points, chosen, arguments) {
+        eprintln!(
+            "highwater: warning: a manual backup has writes that the restore point {} lacks, although its time is earlier. \
+             A clock may have been wrong. To restore it, run:\n  \
+             highwater restore {url}{key_flag} --point {} --data NEW_DIRECTORY",
+            chosen.id(),
+            manual.id()
+        );
+        others.push(manual);
     }
     let unsettled = Vec::from_iter(changes.iter().filter(|change| !change.is_settled));
     if !unsettled.is_empty() {
@@ -79,6 +91,16 @@ pub fn report(
         );
     }
     (changes, others)
+}
+
+fn find_misdated(bucket: &Bucket, points: &[Point], chosen: &Point, arguments: &PointArguments) -> Option<Point> {
+    if arguments.at.is_some() {
+        return None;
+    }
+    misdated_manual_point(bucket, points, chosen).unwrap_or_else(|error| {
+        eprintln!("highwater: warning: cannot tell whether a manual backup has later writes: {error}");
+        None
+    })
 }
 
 pub fn to_json(change: &LineChange) -> Value {

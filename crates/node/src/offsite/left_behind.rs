@@ -109,6 +109,31 @@ fn markers_for(
     Ok(Vec::from_iter(is_replaced.then(|| line::end_marker(other, own.time))))
 }
 
+/// The newest manual point, if it has every write of the continuous point `chosen` and more. A restore then passes it
+/// over only because of a wrong clock.
+/// # Errors
+/// The bucket fails. A damaged point shows nothing.
+#[doc(hidden)]
+pub fn misdated_manual_point(bucket: &Bucket, points: &[Point], chosen: &Point) -> Result<Option<Point>, Error> {
+    let is_candidate = |it: &&Point| it.kind == Kind::Manual && !it.is_second() && it.line_ended_at.is_none();
+    let newest = points.iter().filter(is_candidate).max_by_key(|point| point.time);
+    let Some(&manual) = newest.filter(|_| chosen.kind != Kind::Manual) else { return Ok(None) };
+    match is_ahead_of(bucket, &manual, chosen) {
+        Err(error) if error.is_damage() => Ok(None),
+        found => Ok(found?.then_some(manual)),
+    }
+}
+
+fn is_ahead_of(bucket: &Bucket, point: &Point, other: &Point) -> Result<bool, Error> {
+    let parts = bucket.manifest(point)?.parts;
+    let meta_of = &mut |id: PartitionId| {
+        let part = parts.get(&id.owner().to_string());
+        part.map_or(Ok(None), |part| read_saved_meta(bucket, point.run.history, id, part))
+    };
+    Ok(is_continued(bucket, other, meta_of)?
+        && any_partition(bucket, other, meta_of, |id, saved, own| lacks_entries(id, own, saved))?)
+}
+
 /// Whether every log is known to contain that of the point, and no restore lies between them.
 fn is_continued(bucket: &Bucket, point: &Point, meta_of: MetaOf<'_>) -> Result<bool, Error> {
     let differs = |id, saved, own| restores_in(id, &own) != restores_in(id, &saved) || !contains_log(id, saved, own);

@@ -26,6 +26,17 @@ use highwater_store::mirror::Source;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+/// A verified backup directory.
+#[doc(hidden)]
+pub struct ManualBackup<'a> {
+    pub folder: &'a Path,
+    /// The partitions that are not whole, besides those that it omits.
+    pub faults: &'a [AbsentGroup],
+    pub may_lack_jobs: bool,
+    /// The bucket's points before the backup began, if they are known.
+    pub points_before: Option<&'a [Point]>,
+}
+
 /// Uploads the verified backup in `folder`, and returns the ID of its point. `faults` name the partitions that are not
 /// whole, besides those that it omits. `progress` receives the number of bytes done.
 /// # Errors
@@ -39,6 +50,19 @@ pub fn upload_backup(
     random: &mut dyn Random,
     progress: &mut dyn FnMut(u64),
 ) -> Result<String, Error> {
+    upload_manual(bucket, disk, &ManualBackup { folder, faults, may_lack_jobs, points_before: None }, random, progress)
+}
+
+/// As [`upload_backup`].
+#[doc(hidden)]
+pub fn upload_manual(
+    bucket: &Bucket,
+    disk: &dyn Disk,
+    manual: &ManualBackup<'_>,
+    random: &mut dyn Random,
+    progress: &mut dyn FnMut(u64),
+) -> Result<String, Error> {
+    let &ManualBackup { folder, faults, may_lack_jobs, points_before } = manual;
     let backup = backup::Manifest::read(disk, folder).map_err(RestoreError::from)?;
     let mut draw = || random.next_u64();
     bucket.claim(&backup.cluster_id, &mut draw)?;
@@ -75,7 +99,7 @@ pub fn upload_backup(
     }
     let listing = bucket.listing()?;
     let meta_of = |id| read_meta(disk, folder, &backup, id);
-    let time = Millis(backup.began_ms);
+    let time = date(bucket, &listing, Millis(backup.began_ms), points_before.unwrap_or(&listing.points), &meta_of)?;
     let mut run = Run { history, after: 0, began_ms: time.0, id: draw() as u32, line: Line::FIRST };
     if let Some(last) = owners_last_point(&listing, time) {
         let lacks_writes = compare_backup(bucket, &last, &meta_of)? == Writes::Lacking;
@@ -108,6 +132,26 @@ pub fn upload_backup(
 }
 
 type MetaOf<'a> = &'a dyn Fn(PartitionId) -> Option<CheckpointMeta>;
+
+/// When the backup began, but before each point that the owner has added meanwhile with later writes. The node that took
+/// the backup may have a clock that is ahead of the uploader's, and would otherwise pass for a copy that lacks writes.
+fn date(
+    bucket: &Bucket,
+    listing: &Listing,
+    began: Millis,
+    points_before: &[Point],
+    meta_of: MetaOf<'_>,
+) -> Result<Millis, Error> {
+    let is_new = |point: &Point| points_before.iter().all(|earlier| earlier.id() != point.id());
+    let mut time = began;
+    while let Some(last) = owners_last_point(listing, time).filter(is_new)
+        && compare_backup(bucket, &last, meta_of)? == Writes::Lacking
+        && let Some(earlier_ms) = last.time.0.checked_sub(1)
+    {
+        time = Millis(earlier_ms);
+    }
+    Ok(time)
+}
 
 /// The owner's newest point up to `time`. Where no record names an owner, it is that of any server.
 fn owners_last_point(listing: &Listing, time: Millis) -> Option<Point> {

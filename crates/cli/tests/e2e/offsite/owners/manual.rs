@@ -5,6 +5,9 @@ use crate::fixture::{Server, copy_folder, folder, highwater, text};
 use crate::offsite::{Bucket, append, append_and_wait};
 use crate::pds::base;
 use crate::shim::{self, Injected};
+use highwater_disk::{OsDisk, SystemRandom};
+use highwater_node::backup::manifest::{self, Manifest};
+use highwater_node::offsite::{ManualBackup, upload_manual};
 
 /// A restore returns `expected` with this warning, and names the point that has `other`.
 fn assert_restores_with(bucket: &Bucket, warning: &str, [expected, other]: [&str; 2]) {
@@ -259,4 +262,51 @@ fn copy_is_compared_with_the_last_intact_manual_point() {
     std::fs::remove_dir_all(newest).expect("removed");
     bucket.run(&["backup", &base(&staging)], &[]).ok();
     restore(&bucket).0.fails(0, &[&format!("--point {} ", intact.as_str().expect("a point"))]);
+}
+
+/// Regression: a restore silently took the server's misdated last point.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn restore_names_a_manual_backup_that_a_wrong_clock_hides() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = Server::new(folder.path());
+    server.preload = Some(shim::build(folder.path()));
+    server.options = bucket.flags("100ms").map(str::to_owned).into();
+    let jump = Injected::clock_ahead(&server.data);
+    server.restart();
+    append_and_wait(&base(&server), "old ");
+    server.terminate();
+    drop(jump);
+    server.options.clear();
+    server.restart();
+    append(&base(&server), "real");
+    bucket.run(&["backup", &base(&server)], &[]).ok();
+    assert_restores_with(&bucket, "although its time is earlier", ["old ", "old real"]);
+}
+
+/// Regression: a point that another node added during the backup made it a second writer's until a takeover.
+#[test]
+fn backup_through_a_node_whose_clock_is_ahead_is_no_copy() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let server = bucket.server(folder.path(), "100ms");
+    append_and_wait(&base(&server), "old ");
+    let opened = highwater_server::bucket::open(&bucket.url, Some(&bucket.key)).expect("it opens");
+    let points_before = opened.points().expect("listed");
+    let (disk, taken) = (OsDisk::new(), folder.path().join("taken"));
+    highwater(["backup", &base(&server), text(&taken)]).ok();
+    let mut ahead = Manifest::read(&disk, &taken).expect("read");
+    ahead.began_ms += 3_600_000;
+    std::fs::write(taken.join(manifest::NAME), ahead.encode()).expect("written");
+    append_and_wait(&base(&server), "real");
+    let upload = |points_before| {
+        let manual = ManualBackup { folder: &taken, faults: &[], may_lack_jobs: false, points_before };
+        upload_manual(&opened, &disk, &manual, &mut SystemRandom, &mut |_| {}).expect("uploaded");
+        let (output, notes) = restore(&bucket);
+        (notes, output.stderr.contains("warning"))
+    };
+    assert_eq!(upload(Some(&points_before)), ("old real".to_owned(), false));
+    // The same backup is a copy's if those writes were stored before it began.
+    assert_eq!(upload(None), ("old real".to_owned(), true));
 }

@@ -79,6 +79,12 @@ impl Directory {
         real != file && self.covers(&real)
     }
 
+    /// A program may take an empty folder for a tenant, or for a staged restore. Any other folder stays.
+    pub fn remove_empty_folders_above(&self, file: &Path) {
+        let mut folders = file.ancestors().skip(1).take_while(|folder| *folder != self.root);
+        drop(folders.try_for_each(std::fs::remove_dir));
+    }
+
     pub fn name(&self, file: &Path) -> Result<Named> {
         let Some(relative) = file.strip_prefix(&self.root).ok().and_then(Path::to_str) else {
             return Err(Error::Other(format!("the name of {} is not UTF-8; rename or exclude it", file.display())));

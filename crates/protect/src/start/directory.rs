@@ -106,6 +106,8 @@ impl DirectoryStart<'_> {
         let last_excluded = last_exclusions(&directory.root, || found.captured.clone());
         warn_of_dropped(&directory.excluded.plain, &last_excluded.plain, &start.config.path);
         let left_out = BTreeSet::from_iter(found.captured.extract_if(.., |file| self.tree.is_excluded(file)));
+        moved::discard_foreign_downloads(&mut found, directory);
+        let is_first_run = found.captured.is_empty();
         let on_disk = found.databases.clone();
         if !start.config.options.adopt {
             adoption::refuse_if_interrupted(&on_disk, directory)?;
@@ -186,6 +188,11 @@ impl DirectoryStart<'_> {
         let chosen =
             self.files.as_mut().map(|opening| opening.choose_databases(&mut files, &local, &unsent, has_conflict));
         let successors = chosen.transpose()?.unwrap_or_default();
+        let returning = if is_first_run {
+            vacated::find_returning(&local, &successors, &self.tree.freed, directory)
+        } else {
+            Vec::new()
+        };
         // A local database may show that this is another application's directory, which must get no file.
         if local.is_empty() {
             self.prepare_takeover()?;
@@ -223,6 +230,7 @@ impl DirectoryStart<'_> {
             return Err(objection);
         }
         start.enter()?;
+        vacated::warn_of_returning(&returning, directory);
         if is_listed {
             self.warn_of_litestream();
         }
@@ -447,7 +455,9 @@ impl DirectoryStart<'_> {
                 self.start.catalog.abandon_remains(&format!("{}{}", ownership.url, DirectoryStream::SUFFIX));
             if is_abandoned { stream.claim() } else { Err(error) }
         };
-        match ownership.enter().and_then(|()| Ok(stream.claim().or_else(claim_again)?)) {
+        let claimed = ownership.enter().and_then(|()| Ok(stream.claim().or_else(claim_again)?));
+        let is_claimed = claimed.is_ok();
+        match claimed {
             Ok(()) => {}
             Err(error @ (Error::WrongDeployment(_) | Error::Usage(_))) => return Err(error),
             Err(error) => log!("warning: another machine with this directory may not notice this start: {error}"),
@@ -471,7 +481,15 @@ impl DirectoryStart<'_> {
         vacated::leave_out_renamed(&mut later, &record.renamed, self.directory, self.tree, self.start.launcher)?;
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
-        self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?, |_| Ok(()))
+        self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?, |_| Ok(()))?;
+        if is_claimed {
+            // A client may repeat here the request for which the old machine was creating one of these.
+            let is_transfer = |file: &Path| record.transfers.contains(&*self.tree.relative(file).to_string_lossy());
+            for file in later.iter().filter(|file| !file.exists() && !is_transfer(file)) {
+                self.start.launcher.setup.add_unconfirmed_predecessor(file);
+            }
+        }
+        Ok(())
     }
 
     fn check_ownership(&self, is_listed: bool, has_streams: bool) -> Result<WriterRecord> {

@@ -1,7 +1,8 @@
-//! Finds the mirrors that have come along with a renamed or copied folder while nothing was capturing it.
+//! Finds the mirrors that belong to another stream than that of their name.
 //!
-//! Such a mirror belongs to the stream of another name. A start discards it, as a running capture does. It still
-//! restores the old name, because an operator moves a folder aside in order to get it back from the stream.
+//! Most have come along with a renamed or copied folder while nothing was capturing it. A start discards such a
+//! mirror, as a running capture does. It still restores the old name, because an operator moves a folder aside in order
+//! to get it back from the stream.
 
 use crate::error::Result;
 use crate::inventory::{DirectoryRecord, bound_url};
@@ -10,7 +11,9 @@ use crate::tree::classify::{CAPTURE_SUFFIX, has_stream, with_suffix};
 use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use highwater_client::StreamUrl;
-use highwater_sqlite::capture::{Options, UnusedFolder, WriterRecord, discard_moved_mirror, was_killed_in_place};
+use highwater_sqlite::capture::{
+    Options, UnusedFolder, WriterRecord, discard_moved_mirror, is_only_downloaded, was_killed_in_place,
+};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -40,6 +43,25 @@ pub(super) fn discard_mirrors(found: &mut Found, directory: &Directory, options:
         }
     }
     Ok(())
+}
+
+/// Removes what a start with a wrong URL has downloaded before it was refused. A database that was captured to this URL
+/// shows that it is the right one.
+pub(super) fn discard_foreign_downloads(found: &mut Found, directory: &Directory) {
+    let is_bound_here = |file: &Path| {
+        let own_url = directory.name(file).ok().and_then(|name| StreamUrl::parse(&name.url).ok());
+        bound_url(file).zip(own_url).is_some_and(|(bound_url, own_url)| bound_url == own_url.as_str())
+    };
+    let missing = found.captured.difference(&found.databases);
+    let foreign = Vec::from_iter(missing.filter(|file| is_only_downloaded(file) && !is_bound_here(file)).cloned());
+    if foreign.is_empty() || !found.databases.iter().any(|file| is_bound_here(file)) {
+        return;
+    }
+    for file in foreign {
+        UnusedFolder::remove_beside(&file);
+        directory.remove_empty_folders_above(&file);
+        found.captured.remove(&file);
+    }
 }
 
 /// Marks each database whose folder has replaced a member's just before a kill. The member's capture directory has left with

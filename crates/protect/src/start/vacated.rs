@@ -56,9 +56,7 @@ fn vacate(file: &Path, end: StreamEnd, directory: &Directory, options: &Options)
     let is_deleted = delete_outdated(file, end, options.clone()).unwrap_or(false);
     if is_deleted {
         UnusedFolder::remove_beside(file);
-        // A program may take an empty folder for a staged restore. Any other folder stays.
-        let mut folders = file.ancestors().skip(1).take_while(|folder| *folder != directory.root);
-        drop(folders.try_for_each(std::fs::remove_dir));
+        directory.remove_empty_folders_above(file);
     }
     is_deleted
 }
@@ -131,6 +129,29 @@ pub(super) fn warn_of_deleted(
             "warning: these databases were deleted during an earlier run, and are restored: {}. With --files, a deletion \
              lasts, and --exclude leaves out temporary and staged files",
             names(&Vec::from_iter(restored.into_keys()))
+        );
+    }
+}
+
+/// The `local` databases of a disk that has never run, if the program has `deleted` or renamed one of that name.
+pub(super) fn find_returning(
+    local: &BTreeSet<PathBuf>,
+    deleted: &BTreeSet<PathBuf>,
+    vacated: &BTreeSet<PathBuf>,
+    directory: &Directory,
+) -> Vec<String> {
+    let returning = local.iter().filter(|file| deleted.contains(*file) || vacated.contains(*file));
+    returning.filter_map(|file| Some(directory.name(file).ok()?.relative)).collect()
+}
+
+/// A restored copy has no record, and nothing tells its outdated databases from new ones.
+pub(super) fn warn_of_returning(returning: &[String], directory: &Directory) {
+    if !returning.is_empty() {
+        log!(
+            "warning: these databases were deleted or renamed at {}, and are stored again because {} has them: {}",
+            directory.ownership.url,
+            directory.root.display(),
+            names(returning)
         );
     }
 }

@@ -31,6 +31,7 @@ mod moves;
 mod open_deletions;
 mod open_renames;
 mod outages;
+mod overlaps;
 #[cfg(target_os = "linux")]
 mod pauses;
 mod place;

@@ -36,7 +36,9 @@ pub(super) fn take_scans(cutter: &mut Cutter<OsHost>) {
     let writers = shared.writers.locked().take();
     if let Some(Writers { mappings, open_inodes }) = writers {
         follow(cutter, &mappings);
-        let names = open_inodes.into_iter().flat_map(|inode| cutter.known.names_of(inode));
+        // A database's writes cause no event for its other names, even if its connections are brief.
+        let databases = Vec::from_iter(cutter.host.members.all().iter().filter_map(|it| it.capture.inode()));
+        let names = open_inodes.into_iter().chain(databases).flat_map(|inode| cutter.known.names_of(inode));
         let awaited = names.filter(|name| holds_data(name.path()) && !cutter.pending.mapped.contains(name));
         let found = awaited.map(|name| (name.clone(), cutter.known.paths()[name].stamp)).collect();
         // The stamps are compared once more before a file is dropped.

@@ -10,6 +10,7 @@ use super::start::rebuild;
 use super::start::reconcile::{self, Plan};
 use super::stream_end::StreamEnd;
 use super::{advice, mirror, recovery};
+use crate::local::engine::open::open_meta;
 use crate::sys::guard::lock;
 use std::path::{Path, PathBuf};
 
@@ -108,6 +109,16 @@ pub fn is_unlogged_successor(file: &Path) -> bool {
     State::load(&context).is_ok_and(|state| !state.replaces.is_empty() && state.source == context.file_in_place())
 }
 
+/// Whether `file` is missing, and its mirror is only what a start has downloaded before it ended.
+#[must_use]
+pub fn is_only_downloaded(file: &Path) -> bool {
+    let context = Context::new(file, Options::default());
+    context.file_in_place().is_none()
+        && State::load(&context).is_ok_and(|state| state.source.is_none() && state.is_mirror_new())
+        && open_meta(&*context.disk, &context.mirror)
+            .is_ok_and(|(_, meta)| meta.epoch == 0 && meta.acknowledged_lsn > 0)
+}
+
 /// Whether the last capture of `file` was killed, and has run in this very folder rather than in a copy.
 #[must_use]
 pub fn was_killed_in_place(file: &Path) -> bool {
@@ -171,6 +182,12 @@ impl Capture {
         self.shared.source().filter(|source| !source.database.is_deleted())?.database.path()
     }
 
+    /// The inode of its file. This does no I/O.
+    #[must_use]
+    pub fn inode(&self) -> Option<u64> {
+        Some(self.shared.source()?.database.id().inode)
+    }
+
     /// Whether it captures the file that has departed, or the one that has replaced it under its new name.
     #[must_use]
     pub fn follows(&self, departure: &Departure) -> bool {
@@ -196,6 +213,13 @@ impl Setup {
     pub fn add_predecessor(&self, file: &Path, end: StreamEnd) {
         let predecessor = Predecessor { meta: None, checksums: vec![end.checksum], has_moved: true };
         lock(&self.predecessors).insert(file.to_owned(), predecessor);
+    }
+
+    /// The same for a stream that was empty after this start had fenced the last machine. That machine can still finish
+    /// a first upload, but confirms none.
+    pub fn add_unconfirmed_predecessor(&self, file: &Path) {
+        let predecessor = Predecessor { meta: None, checksums: Vec::new(), has_moved: false };
+        lock(&self.predecessors).entry(file.to_owned()).or_insert(predecessor);
     }
 
     /// The same for a name under which an earlier run has seen another kind of file replace its database.

@@ -67,7 +67,7 @@ pub struct Setup {
 pub(crate) struct Predecessor {
     /// `None` if it was deleted in an earlier run.
     pub meta: Option<Meta>,
-    /// The checksums of the commits at which its stream may end.
+    /// The checksums of the commits at which its stream may end. Empty if none of its commits was confirmed.
     pub checksums: Vec<u64>,
     /// The database's file has left the name, rather than being truncated or overwritten.
     pub has_moved: bool,

@@ -89,7 +89,7 @@ pub fn restore_as(
     let client = client.into();
     let nodes = client.nodes.clone();
     let remote = RemoteStream::new(url, client)?;
-    restore_from(Source::open(&remote)?, disk, path, mode, nodes, progress)
+    Ok(restore_from(Source::open(&remote)?, disk, path, mode, nodes, progress)?.0)
 }
 
 /// Like [`restore_as`], for a caller that has just read the stream's head, and needs no later commit.
@@ -104,6 +104,21 @@ pub fn restore_recent(
     client: ConnectOptions,
     progress: &mut dyn FnMut(RestoreProgress),
 ) -> Result<Restored, StreamError> {
+    Ok(restore_recent_with_time(disk, url, path, mode, client, progress)?.0)
+}
+
+/// Like [`restore_recent`], and also returns the time of the last commit, if it has one.
+/// # Errors
+/// As [`restore`].
+#[doc(hidden)]
+pub fn restore_recent_with_time(
+    disk: &Arc<dyn Disk>,
+    url: &str,
+    path: &Path,
+    mode: RestoreMode,
+    client: ConnectOptions,
+    progress: &mut dyn FnMut(RestoreProgress),
+) -> Result<(Restored, Option<Millis>), StreamError> {
     let nodes = client.nodes.clone();
     let remote = RemoteStream::new(url, client)?;
     restore_from(Source::open_found(&remote, remote.find_recent()?, false)?, disk, path, mode, nodes, progress)
@@ -116,7 +131,7 @@ pub(crate) fn restore_from(
     mode: RestoreMode,
     nodes: Option<highwater_client::Nodes>,
     progress: &mut dyn FnMut(RestoreProgress),
-) -> Result<Restored, StreamError> {
+) -> Result<(Restored, Option<Millis>), StreamError> {
     let until = match mode {
         RestoreMode::Commit(commit) => Until::commit(commit.get()),
         RestoreMode::At(time) => Until { time, ..Until::END },
@@ -149,7 +164,7 @@ pub(crate) fn restore_from(
     } else {
         restoring.finish_detached()?;
     }
-    Ok(Restored { lsn, epoch, pages, bytes, incomplete })
+    Ok((Restored { lsn, epoch, pages, bytes, incomplete }, reader.boundary().time))
 }
 
 /// Binds a restored database to its stream.

@@ -4,7 +4,8 @@ use super::busy::run_python;
 use super::{read, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::Running;
+use crate::capture::site::{CREATE, ROWS, Running, insert};
+use crate::content::{stock, stock_write};
 use crate::fixture::{ProcessOutput, program, wait_for};
 use std::fs;
 use std::io::Write as _;
@@ -190,4 +191,22 @@ fn a_sidecar_warns_if_it_cannot_see_the_processes_of_its_program() {
     command.args(["--map-root-user", "--pid", "--mount-proc", "--kill-child", env!("CARGO_BIN_EXE_highwater")]);
     command.args(["protect", &place.url, "data/"]).current_dir(place.path(""));
     Running::ready(&mut command).wait_for(WARNING);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_commit_is_stored_under_the_other_names_of_its_database() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/");
+    fs::hard_link(place.path("data/app.db"), place.path("data/archive")).unwrap();
+    confirm(&gated);
+    // A new file is compared anyway, until two scans have passed it.
+    std::thread::sleep(std::time::Duration::from_secs(3));
+    for (row, rows) in [(2, "1,2\n"), (3, "1,2,3\n")] {
+        stock_write(&place.path("data/app.db"), &insert(row));
+        confirm(&gated);
+        place.run(&format!("db restore URL copy{row}/")).ok();
+        assert_eq!(stock(&place.path(&format!("copy{row}/archive")), ROWS), rows);
+    }
 }

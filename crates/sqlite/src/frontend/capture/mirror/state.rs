@@ -51,6 +51,9 @@ pub(crate) struct State {
     /// The application was started on the strength of `closed`, and the source has not passed its check since.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unchecked: bool,
+    /// A start has found the source with its data, and the stream is not known to have acknowledged any of it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub imported: bool,
 }
 
 /// The two files after an orderly end, when both had this database checksum.
@@ -121,11 +124,19 @@ impl State {
             self.base_checksum = Some(mirror.checkpoint.checksum);
             self.lineage.get_or_insert(mirror.binding.lineage);
         }
+        self.imported &= mirror.acknowledged_lsn == 0 || self.is_import_overtaken(mirror);
+    }
+
+    /// Whether another database has taken the stream before the first upload of the source, and has replaced the mirror.
+    pub fn is_import_overtaken(&self, mirror: &Meta) -> bool {
+        self.imported && self.lineage.is_some_and(|own| own != mirror.binding.lineage)
     }
 
     /// Records that the next mirror does not descend from the one that followed the source.
     pub fn forget_mirror(&mut self) {
         self.base_checksum = Some(NO_BASE);
+        // Only the earlier mirror could tell whether its upload had ended.
+        self.imported = false;
     }
 
     pub fn is_mirror_new(&self) -> bool {
@@ -158,4 +169,17 @@ fn boot() -> String {
 pub(crate) fn modified_ns(context: &Context) -> Option<u64> {
     let modified = context.source.database.metadata().ok()?.modified().ok()?;
     Some(modified.duration_since(UNIX_EPOCH).ok()?.as_nanos() as u64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn golden_state_of_an_import_is_read_and_written() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/capture-state-imported.json"));
+        let state = State { version: VERSION, imported: true, ..State::default() };
+        assert_eq!(serde_json::from_str::<State>(golden).unwrap(), state);
+        assert_eq!(serde_json::to_string(&state).unwrap(), golden);
+    }
 }

@@ -152,6 +152,8 @@ fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool
     let Some(meta) = &predecessor.meta else {
         return Ok(match context.file_guard() {
             Some(guard) => guard.is_taken_over()?,
+            // The guard of the claim notices a later start on the directory.
+            None if predecessor.checksums.is_empty() => false,
             None => !predecessor.checksums.contains(&open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum),
         });
     };

@@ -43,7 +43,7 @@ pub(super) fn restore_mirror(
             drop(fs::remove_file(new_source(context)));
         }
     }
-    Ok(restored?.lsn)
+    Ok(restored?.0.lsn)
 }
 
 fn create_copy(context: &Context) -> io::Result<Arc<SecondCopy>> {

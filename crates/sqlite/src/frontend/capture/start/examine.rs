@@ -78,6 +78,13 @@ impl Facts {
 impl Examination {
     /// Compares the source with the mirror, whose file holds all its commits.
     pub fn new(context: &Context, meta: &Meta, stream: Stream, reads: Reads) -> Result<Self> {
+        let mut state = State::load(context)?;
+        // Setting that file aside would replace an existing database with a stranger's. It counts as never captured.
+        let is_overtaken = state.is_import_overtaken(meta);
+        if is_overtaken {
+            state = State::default();
+            state.forget_mirror();
+        }
         let mut this = Self {
             facts: Facts::basic(context, stream, MirrorState::Usable),
             image: None,
@@ -85,14 +92,14 @@ impl Examination {
             past: Past::default(),
             error: None,
             is_mirror_verified: false,
-            state: State::load(context)?,
+            state,
             uses: None,
         };
         if this.facts.file != File::Missing {
             this.facts.file = this.compare(context, meta, reads)?;
         }
         if !matches!(this.facts.file, File::Missing | File::Equal) {
-            this.past = Past::load(context, meta.checkpoint);
+            this.past = if is_overtaken { Past::default() } else { Past::load(context, meta.checkpoint) };
             // The mirror went back to drop unsent commits, and nothing was written in their place.
             if this.facts.file == File::Behind && this.past.has_last {
                 this.facts.file = File::Changed;

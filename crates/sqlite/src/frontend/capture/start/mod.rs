@@ -24,6 +24,7 @@ use super::mirror::image::Image;
 use super::mirror::state::State;
 use super::mirror::{self, Mirror};
 use super::recovery;
+use super::source::Source;
 use crate::formats::meta::Meta;
 use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
@@ -35,7 +36,8 @@ use examine::Reads;
 use highwater_client::StreamUrl;
 use highwater_client::code::{Code, Coded as _};
 use install::Replacement;
-use rebuild::Retired;
+use rebuild::{Arrival, Retired};
+use std::sync::Arc;
 use std::thread::Builder;
 use std::time::Instant;
 use stream::CatchUp;
@@ -201,7 +203,8 @@ impl Start<'_> {
             Decision::Refuse(refusal) => return Err(self.refuse(survey, refusal)),
             Decision::Upload => {
                 let source = recovery::open_at_start(context)?;
-                let has_commit = source.map_or(Ok(false), |source| rebuild::upload(context, self.url, &source))?;
+                let upload = |source: Arc<Source>| rebuild::upload(context, self.url, &source, Arrival::BeforeStart);
+                let has_commit = source.map_or(Ok(false), upload)?;
                 if !has_commit {
                     return Ok(Next::Done(Prepared::Absent));
                 }

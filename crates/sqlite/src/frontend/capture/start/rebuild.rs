@@ -29,15 +29,27 @@ const SAMPLE_BYTES: usize = 64 << 10;
 /// SQLite's default, for a file that is still empty.
 const BLANK_PAGE_SIZE: u32 = 4_096;
 
+/// When a source without a stream was found.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::frontend::capture) enum Arrival {
+    BeforeStart,
+    DuringRun,
+}
+
 /// Binds a copy of the source to an empty stream. Returns `false` if the source has no commit.
 ///
 /// A failure leaves nothing behind, since the disk may be full.
-pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, source: &Source) -> Result<bool> {
+pub(in crate::frontend::capture) fn upload(
+    context: &Context,
+    url: &str,
+    source: &Source,
+    arrival: Arrival,
+) -> Result<bool> {
     // A start retires a mirror before another takes its place, but the program can copy one here at any time.
     if context.has_mirror()? {
         return Err(OwnMirror::displaced(context).into());
     }
-    let bound = bind_copy(context, url, source);
+    let bound = bind_copy(context, url, source, arrival);
     if !context.has_mirror()? {
         drop(fs::remove_file(&context.mirror.database));
         drop(fs::remove_dir_all(&context.mirror.log));
@@ -45,7 +57,7 @@ pub(in crate::frontend::capture) fn upload(context: &Context, url: &str, source:
     bound
 }
 
-fn bind_copy(context: &Context, url: &str, source: &Source) -> Result<bool> {
+fn bind_copy(context: &Context, url: &str, source: &Source, arrival: Arrival) -> Result<bool> {
     let Context { disk, mirror: layout, .. } = context;
     remove_if_exists(&**disk, &layout.database)?;
     let view = source.view().map_err(|error| context.unreadable(error))?;
@@ -59,7 +71,9 @@ fn bind_copy(context: &Context, url: &str, source: &Source) -> Result<bool> {
         copy.write_at(&empty_page(BLANK_PAGE_SIZE, 0), 0)?;
     }
     copy.start_writeback();
-    State::following(context, Some(source.database.id())).save(context)?;
+    let mut state = State::following(context, Some(source.database.id()));
+    state.imported = arrival == Arrival::BeforeStart;
+    state.save(context)?;
     let page_bytes = u64::from(view.page_size);
     let mut progress = |done, total| context.progress("logging", done * page_bytes, total * page_bytes);
     if let Some(stream) = &context.abandoned {

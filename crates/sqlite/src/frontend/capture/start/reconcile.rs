@@ -195,6 +195,7 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
     // First, or a crash would make this commit look like another machine's.
     let mut state = State::following(context, Some(image.identity()));
     state.unchecked = image.is_unchecked;
+    state.imported = earlier.imported && mirror.engine.progress().acknowledged_lsn == 0;
     // Until the file is logged, only this tells the next start that the program has put it there.
     if earlier.source == state.source && !earlier.replaces.is_empty() {
         state.replaces = earlier.replaces;

@@ -9,7 +9,7 @@ use crate::frontend::capture::platform::os::Version;
 use crate::frontend::capture::run::follower;
 use crate::frontend::capture::run::succession;
 use crate::frontend::capture::source::{ReadError, Source};
-use crate::frontend::capture::start::rebuild::upload;
+use crate::frontend::capture::start::rebuild::{Arrival, upload};
 use crate::sys::guard::lock;
 use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
@@ -69,7 +69,7 @@ impl Worker {
             }
         }
         if !self.context.has_mirror()? {
-            let uploaded = upload(&self.context, &self.url, &source);
+            let uploaded = upload(&self.context, &self.url, &source, Arrival::DuringRun);
             if uploaded.as_ref().map_or_else(|error| error.kind() == Code::NotADatabase, |has_commit| !has_commit) {
                 source.note_emptied();
             }

@@ -20,8 +20,9 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use stream::{Move, TIMEOUT, delete_copy};
 
-const STILL_OPEN: &str = "this run has closed nothing at the old URL";
-const UNFINISHED: &str = "the old stream may be closed already, and keeps its data; run the command again";
+const STILL_OPEN: &str = "this run has closed nothing at the old URL, although an earlier one may have";
+const UNFINISHED: &str = "the old stream may be closed already, and keeps its data; run the command again, with another \
+    new URL if this one takes no writes";
 
 #[derive(Debug, clap::Args)]
 #[group(skip)]

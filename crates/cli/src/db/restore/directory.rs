@@ -1,6 +1,7 @@
 //! Restores the selected databases and files of a directory, and reports what is missing.
 
 use super::members::Members;
+use super::other_paths;
 use crate::db::failure::failure;
 use crate::db::names::stream_url;
 use crate::db::selection::{Only, Selection, existed};
@@ -14,7 +15,7 @@ use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
 use highwater_protect::counted;
-use highwater_protect::files::Selector;
+use highwater_protect::files::{Selector, Stored};
 use highwater_protect::record::FILES;
 use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::restore::RestoreMode;
@@ -41,6 +42,7 @@ pub(super) fn restore(
     let mode = at.map_or(RestoreMode::Detached, RestoreMode::At);
     let is_whole_root = matches!(only, Selector::Path(_) | Selector::Pattern(_));
     let members = Members::new(root, access.filter(|_| is_whole_root), nodes)?;
+    let was_in_use = root.read_dir().is_ok_and(|mut entries| entries.next().is_some());
     let mut results = Vec::new();
     let (mut failed, mut newer) = (0, 0);
     let leave_out = |name: &str| {
@@ -88,7 +90,20 @@ pub(super) fn restore(
     if is_whole_root && stored.as_ref().is_some_and(|stored| stored.list(&only).next().is_some()) {
         members.create_root()?;
     }
+    let has_deleted_paths = stored.as_mut().map(|stored| stored.add_files_up_to(members.latest_ms.get())).transpose();
+    if has_deleted_paths.map_err(failure)? == Some(true) {
+        eprintln!(
+            "highwater: warning: {url} was written during this restore, so the result can have files that the program \
+             has deleted or renamed meanwhile. For the state of one moment, restore with --at '1s ago'"
+        );
+    }
+    let mut others = Vec::new();
+    if was_in_use && wanted.is_everything() {
+        others = other_paths::find(root, databases.iter().map(Path::new).chain(stored.iter().flat_map(Stored::paths)));
+    }
     let report = stored.map(|stored| stored.restore_selected(root, &only, &databases)).transpose().map_err(failure)?;
+    // It has removed the unfinished downloads of an earlier restore.
+    others.retain(|path| root.join(path).symlink_metadata().is_ok());
     let mut destinations = selected.iter().filter_map(|(name, _)| only.destination(name.as_ref()));
     let has_captured_name = destinations.any(|path| captured::is_captured(&root.join(path)));
     let is_live = has_captured_name || highwater_protect::files::Status::of(root).is_some();
@@ -96,6 +111,8 @@ pub(super) fn restore(
     let will_be_set_aside = has_captured_name && at.is_some();
     if is_live && (wanted.is_everything() || has_failure || will_be_set_aside) {
         warn_of_live_target(url, root, at, is_stored_at(root, url, &databases));
+    } else {
+        other_paths::warn(root, &others);
     }
     let unfinished = uploads.report_unfinished(&selected);
     let mut page = json!({ "databases": results, "lost": lost, "unfinished": unfinished, "at": times::show(at) });

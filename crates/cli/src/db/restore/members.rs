@@ -12,6 +12,7 @@ use highwater_client::code::Code;
 use highwater_sqlite::capture::{DirectoryAccess, create_directories};
 use highwater_sqlite::engine::Layout;
 use highwater_sqlite::restore::{self, RestoreMode};
+use std::cell::Cell;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -22,11 +23,13 @@ pub(super) struct Members<'a> {
     /// What was recorded for the target itself.
     access: Option<DirectoryAccess>,
     nodes: Option<&'a Nodes>,
+    /// No restored commit is later.
+    pub latest_ms: Cell<u64>,
 }
 
 impl<'a> Members<'a> {
     pub fn new(root: &Path, access: Option<DirectoryAccess>, nodes: Option<&'a Nodes>) -> Result<Self> {
-        Ok(Self { root: std::path::absolute(root)?, access, nodes })
+        Ok(Self { root: std::path::absolute(root)?, access, nodes, latest_ms: Cell::new(0) })
     }
 
     /// Creates the target if it is missing.
@@ -68,12 +71,15 @@ impl<'a> Members<'a> {
     fn download(&self, url: &str, file: &Path, mode: RestoreMode) -> Result<u64> {
         let mut progress = Progress::new("restoring");
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
-        let restored = restore::restore_recent(&disk(), url, file, mode, connect_options(self.nodes), &mut report);
+        let client = connect_options(self.nodes);
+        let restored = restore::restore_recent_with_time(&disk(), url, file, mode, client, &mut report);
         // The disk cannot repair an earlier state.
         if let (Err(error), RestoreMode::Detached) = (&restored, mode) {
             whole::hand_over(url, error, self.nodes);
         }
-        Ok(restored?.lsn)
+        let (restored, time) = restored?;
+        self.latest_ms.update(|latest_ms| latest_ms.max(time.map_or(u64::MAX, |time| time.0)));
+        Ok(restored.lsn)
     }
 
     /// The commit, if an earlier restore has written exactly what this one would. It finishes that one.

@@ -3,6 +3,7 @@
 mod database;
 mod directory;
 mod members;
+mod other_paths;
 
 use super::local::{absolute, connect_options};
 use super::selection::{self, Only, Selection};

@@ -31,15 +31,22 @@ impl Stored {
         self.restore_selected(root, &only, databases)
     }
 
+    /// Adds the files that restored commits up to this time can name, because their writer may be running. Those commits
+    /// can also name files that it has deleted since, so these stay. Returns whether any did.
+    pub fn add_files_up_to(&mut self, commit_ms: u64) -> Result<bool, Error> {
+        let Some(mut later) = self.offset.take().map(|offset| self.store.cuts_from(offset)) else { return Ok(false) };
+        let mut has_deleted_paths = false;
+        // A commit can have the same millisecond as a change that precedes it.
+        while let Some(mut cut) = later.next_cut()?.filter(|cut| cut.since_ms <= commit_ms) {
+            has_deleted_paths |= cut.changes.extract_if(.., |change| matches!(change, Change::Remove(_))).count() > 0;
+            self.catalog.apply(&cut);
+        }
+        Ok(has_deleted_paths)
+    }
+
     /// Like [`Self::restore`], for any selection.
     pub fn restore_selected(mut self, root: &Path, only: &Selector, databases: &[&str]) -> Result<Report, Error> {
-        // Their writer may be running, so they can name later files, and also files that it has deleted since.
-        if let Some(mut later) = self.offset.map(|offset| self.store.cuts_from(offset)) {
-            while let Some(mut cut) = later.next_cut()? {
-                cut.changes.retain(|change| !matches!(change, Change::Remove(_)));
-                self.catalog.apply(&cut);
-            }
-        }
+        self.add_files_up_to(u64::MAX)?;
         let (disk, databases) = (Disk { root: root.to_owned(), ..Disk::default() }, parse_all(databases));
         let is_wanted = |name: &Name| {
             only.matches(name.path()) && !name.ancestors().any(|it| it.belongs_to(|it| databases.contains(it)))

@@ -80,7 +80,12 @@ impl PendingStart {
         };
         let (ready, started) = match (or_undo(prepared, &undo, &context)?, &context.setup) {
             (Prepared::Declined(decided), _) => {
+                let is_unsent = decided.is_unsent();
                 decided.abandon(&context);
+                // The next start may have another URL, to which the file must then be free to go.
+                if is_unsent {
+                    undo.remove_folder(&context);
+                }
                 return Ok(None);
             }
             (Prepared::Absent, Some(setup)) if setup.skips_missing => {

@@ -77,6 +77,11 @@ pub(crate) struct Decided {
 }
 
 impl Decided {
+    /// Whether the stream has nothing of the mirror.
+    pub fn is_unsent(&self) -> bool {
+        self.meta.acknowledged_lsn == 0
+    }
+
     pub fn abandon(self, context: &Context) {
         download::discard_copy(context);
         if let Some(retired) = self.retired {

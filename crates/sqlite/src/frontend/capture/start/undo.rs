@@ -1,6 +1,7 @@
 //! Leaves a database as it was if its first start fails.
 
 use crate::frontend::capture::context::{CaptureError, Context};
+use crate::frontend::capture::folder;
 use crate::frontend::capture::mirror::state::State;
 use highwater_client::code::{Class, Coded as _};
 
@@ -30,10 +31,11 @@ impl Undo {
         self.remove_folder(context);
     }
 
-    /// Removes capture's directory, if this start has created it and set nothing aside there.
+    /// Removes what this start has put into capture's directory, unless it has set something aside there.
     pub fn remove_folder(&self, context: &Context) {
         if self.is_first_start && !context.mirror.lost().exists() {
-            drop(std::fs::remove_dir_all(&context.folder));
+            // The program may have a folder of that name, with files of its own.
+            drop(folder::remove(context));
         }
     }
 }

@@ -14,13 +14,13 @@ use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
 use crate::record::{FILES, describe_loss, is_without_root, warn_if_damaged};
 use crate::roster::Roster;
-use crate::tree::classify::{CAPTURE_SUFFIX, has_stream};
+use crate::tree::classify::has_stream;
 use crate::tree::exclude::Exclusions;
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    DirectoryStream, Started, WriterRecord, awaits_first_upload, create_directories, holds_database,
+    DirectoryStream, Started, UnusedFolder, WriterRecord, awaits_first_upload, create_directories, holds_database,
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::{BTreeMap, BTreeSet};
@@ -74,10 +74,12 @@ fn drop_deleted(start: &Start<'_>, is_deleted: impl Fn(&Path) -> bool, absent: &
         database.capture.finish()?;
         let file = &database.name.file;
         if absent.contains(file) {
-            let mut folder = file.clone().into_os_string();
-            folder.push(CAPTURE_SUFFIX);
-            let removed = std::fs::remove_file(file).and_then(|()| std::fs::remove_dir_all(folder));
-            removed.map_err(Error::io(format!("cannot remove the deleted database {}", file.display())))?;
+            let file = file.clone();
+            // That frees capture's directory.
+            drop(database);
+            std::fs::remove_file(&file)
+                .map_err(Error::io(format!("cannot remove the deleted database {}", file.display())))?;
+            UnusedFolder::remove_beside(&file);
         }
     }
     Ok(())
@@ -220,7 +222,15 @@ impl DirectoryStart<'_> {
             if !local.is_empty() {
                 self.prepare_takeover()?;
             }
-            if may_split { adoption::begin(&on_disk) } else { Ok(()) }
+            if may_split {
+                adoption::begin(&on_disk)?;
+            }
+            // With its databases fenced first, the old machine could still empty a file without the commit before that.
+            if let Some(opening) = self.files.as_mut().filter(|opening| is_listed && opening.may_have_other_writer()) {
+                start.enter()?;
+                opening.claim()?;
+            }
+            Ok(())
         })?;
 
         if !start.databases().iter().any(|database| database.name.is_in_directory())
@@ -462,7 +472,7 @@ impl DirectoryStart<'_> {
             Err(error @ (Error::WrongDeployment(_) | Error::Usage(_))) => return Err(error),
             Err(error) => log!("warning: another machine with this directory may not notice this start: {error}"),
         }
-        if let Some(opening) = self.files {
+        if let Some(opening) = self.files.as_mut().filter(|opening| opening.barrier.writer.get().is_none()) {
             opening.claim()?;
         }
         // Another machine may have created databases while this one was starting, or confirmed the first commit of a

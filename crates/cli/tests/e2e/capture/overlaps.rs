@@ -4,8 +4,11 @@ use super::directories::confirm;
 use super::place::{Kind, Place};
 use super::site::{CREATE, ROWS, insert};
 use crate::content::{stock, stock_write};
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fs;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::SystemTime;
 
 fn create(place: &Place, name: &str, sql: &str) {
     let file = place.path(name);
@@ -92,4 +95,45 @@ fn a_start_on_a_restored_copy_names_the_databases_that_have_left_since() {
         place.run("protect URL copy/ -- true").fails(0, &["were deleted or renamed", names]);
         assert!(!place.run("protect URL copy/ -- true").fails(0, &[]).contains("warning"));
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_refused_first_start_leaves_the_directory_as_it_was() {
+    let place = Place::new(Kind::Folder);
+    place.sql("URL other/", "other/z.db", CREATE).ok();
+    create(&place, "data/a.db", "");
+    create(&place, "data/z.db", &insert(2));
+    // The program's own folders have the names of capture's.
+    let shots = ["a.db", "z.db"].map(|name| place.path(&format!("data/{name}-capture/shot.png")));
+    for shot in &shots {
+        fs::create_dir(shot.parent().unwrap()).and_then(|()| fs::write(shot, "shot")).unwrap();
+    }
+    place.run("protect URL data/ -- true").fails(1, &["not_empty", "choose another URL"]);
+    assert!(shots.iter().all(|shot| shot.exists()));
+    assert_eq!(place.sql("URL-2 data/", "data/z.db", ROWS).ok(), "1,2\n");
+    assert_eq!(place.restored("URL-2/a.db"), "1");
+}
+
+/// The names of the objects in the log of a stream in a `file://` bucket, with the times of their writes.
+fn log_objects(place: &Place, stream: &str) -> BTreeMap<OsString, SystemTime> {
+    let folders = place.path(stream).read_dir().expect("a stream").flatten();
+    let objects = folders.filter_map(|folder| folder.path().join("log").read_dir().ok()).flatten().flatten();
+    objects.map(|it| (it.file_name(), it.metadata().and_then(|it| it.modified()).expect("a time"))).collect()
+}
+
+/// Otherwise the old machine could store an emptied file, and be unable to send the commit that has its lines.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_takeover_fences_the_files_before_the_databases() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "old/a.db", "CREATE TABLE big AS SELECT randomblob(2000000)");
+    fs::write(place.path("old/inbox"), "line").unwrap();
+    place.run("protect URL old/ --files -- true").ok();
+    let before = ["replica/app", "replica/app/a.db"].map(|stream| (stream, log_objects(&place, stream)));
+    place.run("protect URL new/ -- true").ok();
+    let [files, database] = before.map(|(stream, before)| {
+        log_objects(&place, stream).into_iter().find(|(name, _)| !before.contains_key(name)).expect("a claim").1
+    });
+    assert!(files <= database, "{files:?}, {database:?}");
 }

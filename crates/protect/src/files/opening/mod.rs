@@ -332,6 +332,11 @@ impl Opening {
         folder.save(false)
     }
 
+    /// Whether another machine may still be storing files beside its databases.
+    pub fn may_have_other_writer(&self) -> bool {
+        matches!(self.origin, Origin::Unknown | Origin::Outdated) && self.has_stored_files()
+    }
+
     /// `None` unless another machine may still be running.
     pub fn await_uploads(&self) -> Result<Option<Handover>> {
         match (self.origin, &self.replay) {

@@ -492,7 +492,8 @@ impl DirectoryStart<'_> {
         // A name that is a database now is no folder, and the reverse.
         later.retain(|file| !started.iter().any(|other| other.starts_with(file) || file.starts_with(other)));
         self.start.start_all(self.plan(&later, &BTreeSet::new(), true, started.len())?, |_| Ok(()))?;
-        if is_claimed {
+        // Without members, the other machine may be starting too, with an existing database that it has yet to record.
+        if is_claimed && !record.members.is_empty() {
             // A client may repeat here the request for which the old machine was creating one of these.
             let is_transfer = |file: &Path| record.transfers.contains(&*self.tree.relative(file).to_string_lossy());
             for file in later.iter().filter(|file| !file.exists() && !is_transfer(file)) {

@@ -212,6 +212,14 @@ pub enum Bug {
     FilesCutForLogs,
     /// Emptying the whole directory counts as wanted.
     FilesRecordWipe,
+    /// A reader keeps a cut whose commits are missing.
+    FilesKeepProvisional,
+    /// A response passes a cut whose commits are missing.
+    FilesConfirmProvisional,
+    /// A cut ignores the commits between its note and its last read.
+    FilesIgnoreLaterCommits,
+    /// A pending mark ends in a cut that a reader may undo.
+    FilesEndMarkEarly,
     /// A collection drops the chunks of an unfinished upload.
     FilesCollectUploads,
     /// A collection drops the chunks of cuts that were appended while it ran.

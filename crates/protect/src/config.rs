@@ -1,6 +1,7 @@
 //! What the executable passes to a run.
 
 use crate::error::Error;
+use crate::files::LastCommits;
 use highwater_sqlite::capture::{Options, Retention};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -167,6 +168,10 @@ pub trait Catalog {
     }
     /// Lets a stream be created again if only unusable remains of it are left. Returns whether it did.
     fn abandon_remains(&self, url: &str) -> bool;
+    /// Where the databases of the directory at `url` end. Without an answer, a start keeps its last files.
+    fn last_commits(&self, _url: &str) -> Result<Option<LastCommits>, Error> {
+        Ok(None)
+    }
     /// Finishes the interrupted rollback of the directory at `url`, unless something was written since.
     fn finish_rollback(&self, _url: &str) -> Result<(), Error> {
         Ok(())

@@ -21,6 +21,7 @@ mod follow;
 pub(crate) mod held_push;
 mod history;
 mod holder;
+mod last_commits;
 mod list;
 mod local;
 pub(crate) mod ls;

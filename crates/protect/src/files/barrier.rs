@@ -10,6 +10,8 @@ use super::local::mounts::Mounts;
 use super::local::recent_deletions::RecentDeletions;
 use super::move_warnings::MoveWarnings;
 use super::name::Name;
+use super::provisional::are_stored;
+use super::running::{Members, last_commits};
 use super::silent_writes::SilentWrites;
 use super::store::writer::{Activity, Writer};
 use super::system::now_ms;
@@ -27,6 +29,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io};
 
 const WAIT_POLL: Duration = Duration::from_millis(100);
+const COMMIT_POLL: Duration = Duration::from_millis(1);
 const END_POLL: Duration = Duration::from_secs(5);
 /// The time between two reads of a busy queue. Commits alone cause events too, which no start needs.
 const FILE_EVENT_REST: Duration = Duration::from_millis(1);
@@ -230,7 +233,7 @@ impl Barrier {
     }
 
     pub fn has_nothing_pending(&self) -> bool {
-        self.inbox(|inbox| inbox.covers(inbox.ticket()))
+        self.inbox(|inbox| inbox.covers(inbox.ticket()) && inbox.provisional_cuts(inbox.ticket()).is_none())
     }
 
     /// Begins the wait for every change so far.
@@ -256,7 +259,11 @@ impl Barrier {
 
 impl Wait<'_> {
     /// `false` after `timeout` without progress, or once no further cut will come.
-    pub fn finish(&self, timeout: Duration) -> bool {
+    pub fn finish(&self, timeout: Duration, members: &dyn Members) -> bool {
+        self.await_cut(timeout) && self.await_commits(timeout, members)
+    }
+
+    fn await_cut(&self, timeout: Duration) -> bool {
         let barrier = self.barrier;
         let (mut progress, mut progressed_at) = (barrier.progress(), Instant::now());
         loop {
@@ -271,6 +278,31 @@ impl Wait<'_> {
                 return false;
             }
             drop(barrier.has_cut.wait_timeout(watched, WAIT_POLL));
+        }
+    }
+
+    /// Invariant 14: a reader would undo the cut. Its commits have mostly been sent together with the response's own.
+    fn await_commits(&self, timeout: Duration, members: &dyn Members) -> bool {
+        let unsent_bytes = || members.all().iter().map(|it| it.capture.health().pending_bytes).sum::<u64>();
+        let (mut bytes, mut measured_at, mut progressed_at) = (u64::MAX, Instant::now(), Instant::now());
+        loop {
+            let Some(cuts) = self.barrier.watched.locked().1.provisional_cuts(self.ticket) else { return true };
+            let names = cuts.iter().flat_map(|(_, commits)| commits.iter().map(|it| &it.database)).collect();
+            let last = last_commits(members, &names);
+            if let Some((pass, _)) = cuts.iter().rfind(|(_, it)| are_stored(it, |name| last.get(name).copied())) {
+                self.barrier.watched.locked().1.confirm(*pass);
+                return true;
+            }
+            if measured_at.elapsed() >= WAIT_POLL {
+                measured_at = Instant::now();
+                if std::mem::replace(&mut bytes, unsent_bytes()) > bytes {
+                    progressed_at = measured_at;
+                }
+            }
+            if self.barrier.has_ended() || progressed_at.elapsed() >= timeout {
+                return false;
+            }
+            std::thread::sleep(COMMIT_POLL);
         }
     }
 }

@@ -2,8 +2,9 @@
 
 use super::entry::{Chunk, Entry, Kind};
 use super::name::Name;
+use super::provisional::{Provisional, Unsent};
 use highwater_client::snapshot::ChunkId;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// Identifies one start of `protect`, or one command that writes.
 pub(crate) type WriterId = u64;
@@ -36,6 +37,14 @@ pub(crate) enum Change {
     WholeAt(u64),
     /// Only in an image: what the path was in that state.
     WholeEntry(Name, Option<Entry>),
+    /// All but this many of the provisional cuts have their commits.
+    Confirm(u32),
+    /// The rest of the cut is provisional, and no commit up to this time depends on it.
+    Provisional(u64),
+    /// What the last provisional cut lacks.
+    Awaits(Unsent),
+    /// Only in an image: a part of what undoes that cut.
+    Undo(Box<Change>),
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,6 +98,8 @@ pub(crate) struct Catalog {
     pub obstacles: BTreeMap<Name, Obstacle>,
     /// `None` if nothing is pending, or something always has been.
     pub whole: Option<Whole>,
+    /// The last cuts, unless their commits are known to be stored. The oldest comes first.
+    pub provisional: VecDeque<Provisional>,
 }
 
 /// The last state without a pending path. Each later state carries it, so it outlives the retention window.
@@ -98,6 +109,12 @@ pub(crate) struct Whole {
     pub time_ms: u64,
     /// The paths that have changed since, as they were then.
     entries: BTreeMap<Name, Option<Entry>>,
+}
+
+impl Change {
+    fn entry(&self) -> Option<&Entry> {
+        if let Self::Put(_, entry) = self { Some(entry) } else { None }
+    }
 }
 
 impl Claim {
@@ -113,9 +130,7 @@ impl Cut {
     }
 
     pub fn chunk_ids(&self) -> impl Iterator<Item = ChunkId> {
-        let entries =
-            self.changes.iter().filter_map(|it| if let Change::Put(_, entry) = it { Some(entry) } else { None });
-        entries.flat_map(|entry| entry.content.chunks()).map(|chunk| chunk.id)
+        self.changes.iter().filter_map(Change::entry).flat_map(|entry| entry.content.chunks()).map(|chunk| chunk.id)
     }
 }
 
@@ -127,8 +142,13 @@ impl Catalog {
         }
         self.cuts += 1;
         self.time_ms = cut.time_ms;
-        for change in &cut.changes {
+        let start = cut.changes.iter().position(|change| matches!(change, Change::Provisional(_)));
+        for (index, change) in cut.changes.iter().enumerate() {
             self.change(change.clone());
+            if Some(index) == start {
+                let undo = self.undo_of(&cut.changes[index..]);
+                self.provisional.back_mut().expect("it was just added").undo = undo;
+            }
         }
         if self.pending.is_empty() {
             self.whole = None;
@@ -168,6 +188,10 @@ impl Catalog {
             }
             Change::WholeAt(time_ms) => self.whole = Some(Whole { time_ms, ..Whole::default() }),
             Change::WholeEntry(name, entry) => _ = self.whole.get_or_insert_default().entries.insert(name, entry),
+            Change::Confirm(left) => _ = self.provisional.drain(..self.provisional.len().saturating_sub(left as usize)),
+            Change::Provisional(since_ms) => self.provisional.push_back(Provisional { since_ms, ..Default::default() }),
+            Change::Awaits(commits) => _ = self.provisional.back_mut().map(|last| last.commits.push(commits)),
+            Change::Undo(change) => _ = self.provisional.back_mut().map(|last| last.undo.push(*change)),
         }
     }
 
@@ -195,6 +219,7 @@ impl Catalog {
     pub fn last_whole_state(&self) -> Option<Self> {
         let Whole { time_ms, entries } = self.whole.clone()?;
         let mut past = Self { time_ms, pending: BTreeSet::new(), whole: None, ..self.clone() };
+        past.provisional.retain(|cut| cut.since_ms < time_ms);
         for (name, entry) in entries {
             past.set(name, entry);
         }
@@ -232,10 +257,11 @@ impl Catalog {
         self.entries.get(name).map_or(Change::Remove(name.clone()), |entry| Change::Put(name.clone(), entry.clone()))
     }
 
-    /// With those of the last whole state.
+    /// With those of the last whole state, and of the states before the provisional cuts.
     pub fn chunks(&self) -> impl Iterator<Item = &Chunk> {
         let earlier = self.whole.iter().flat_map(|whole| whole.entries.values().flatten());
-        self.entries.values().chain(earlier).flat_map(|entry| entry.content.chunks())
+        let undo = self.provisional.iter().flat_map(|cut| &cut.undo).filter_map(Change::entry);
+        self.entries.values().chain(earlier).chain(undo).flat_map(|entry| entry.content.chunks())
     }
 
     pub fn chunk_ids(&self) -> impl Iterator<Item = ChunkId> {
@@ -259,6 +285,7 @@ impl Catalog {
             let entries = whole.entries.iter().map(|(name, entry)| Change::WholeEntry(name.clone(), entry.clone()));
             std::iter::once(Change::WholeAt(whole.time_ms)).chain(entries)
         });
-        entries.chain(self.marks()).chain(deleted).chain([Change::Retention(self.retention_ms)]).chain(whole)
+        let state = entries.chain(self.marks()).chain(deleted).chain([Change::Retention(self.retention_ms)]);
+        state.chain(whole).chain(self.provisional.iter().flat_map(Provisional::changes))
     }
 }

@@ -3,6 +3,7 @@
 use super::catalog::{Catalog, Change, Claim, Cut, Loss, Obstacle};
 use super::entry::{Attributes, CHUNK_BYTES_MAX, Chunk, Content, Entry};
 use super::name::Name;
+use super::provisional::Unsent;
 use bytes::Bytes;
 use highwater_base::codec::{DecodeError, Reader, Writer};
 use highwater_client::snapshot::ChunkId;
@@ -10,8 +11,9 @@ use highwater_sqlite::capture::CatalogStream;
 
 type Decoded<T> = Result<T, DecodeError>;
 
-/// Version 1 lacks the changes from [`CHANGE_TORN`] on, and compressed chunks.
-const VERSION: u16 = 2;
+/// Version 1 lacks the changes from [`CHANGE_TORN`] on, and compressed chunks. Version 2 lacks those from
+/// [`CHANGE_CONFIRM`] on.
+const VERSION: u16 = 3;
 /// The magic, the version and the payload's length.
 const HEADER_BYTES: usize = 14;
 const CHECKSUM_BYTES: usize = 4;
@@ -38,6 +40,10 @@ const CHANGE_DISMISS_LOSSES: u8 = 9;
 const CHANGE_WHOLE_AT: u8 = 10;
 const CHANGE_WHOLE_ENTRY: u8 = 11;
 const CHANGE_WAITS: u8 = 12;
+const CHANGE_CONFIRM: u8 = 13;
+const CHANGE_PROVISIONAL: u8 = 14;
+const CHANGE_AWAITS: u8 = 15;
+const CHANGE_UNDO: u8 = 16;
 
 const CONTENT_DIRECTORY: u8 = 1;
 const CONTENT_LINK: u8 = 2;
@@ -219,6 +225,12 @@ fn put_change(writer: &mut Writer, change: &Change) {
         Change::WholeEntry(name, entry) => {
             writer.u8(CHANGE_WHOLE_ENTRY).bytes(name.bytes()).option(entry.as_ref(), put_entry);
         }
+        Change::Confirm(left) => _ = writer.u8(CHANGE_CONFIRM).u32(*left),
+        Change::Provisional(since_ms) => _ = writer.u8(CHANGE_PROVISIONAL).u64(*since_ms),
+        Change::Awaits(Unsent { database, stored, needed }) => {
+            writer.u8(CHANGE_AWAITS).bytes(database.bytes()).u64(*stored).u64(*needed);
+        }
+        Change::Undo(change) => put_change(writer.u8(CHANGE_UNDO), change),
     }
 }
 
@@ -256,7 +268,15 @@ fn take_name(reader: &mut Reader) -> Decoded<Name> {
 }
 
 fn take_change(reader: &mut Reader) -> Decoded<Change> {
-    Ok(match reader.u8()? {
+    match reader.u8()? {
+        CHANGE_UNDO => Ok(Change::Undo(Box::new(take_plain_change(reader.u8()?, reader)?))),
+        kind => take_plain_change(kind, reader),
+    }
+}
+
+/// It holds no other change, so nothing is nested deeply.
+fn take_plain_change(kind: u8, reader: &mut Reader) -> Decoded<Change> {
+    Ok(match kind {
         CHANGE_PUT => Change::Put(take_name(reader)?, take_entry(reader)?),
         CHANGE_REMOVE => Change::Remove(take_name(reader)?),
         CHANGE_PENDING => Change::Pending(take_name(reader)?),
@@ -271,6 +291,11 @@ fn take_change(reader: &mut Reader) -> Decoded<Change> {
         CHANGE_DISMISS_LOSSES => Change::DismissLosses,
         CHANGE_WHOLE_AT => Change::WholeAt(reader.u64()?),
         CHANGE_WHOLE_ENTRY => Change::WholeEntry(take_name(reader)?, reader.option(take_entry)?),
+        CHANGE_CONFIRM => Change::Confirm(reader.u32()?),
+        CHANGE_PROVISIONAL => Change::Provisional(reader.u64()?),
+        CHANGE_AWAITS => {
+            Change::Awaits(Unsent { database: take_name(reader)?, stored: reader.u64()?, needed: reader.u64()? })
+        }
         _ => return Err(DecodeError::Invalid("change")),
     })
 }

@@ -2,7 +2,7 @@
 //!
 //! The *catalog* lists the paths, and is the stream at the directory's own URL. Contents are that stream's chunks.
 //!
-//! - `name`, `entry`, `catalog`, `format`: the catalog and its encoding
+//! - `name`, `entry`, `catalog`, `format`: the catalog and its encoding; `provisional`: the cuts that await commits
 //! - `cut`: what is recorded, and in which order; `barrier`: what the gate and the replicators wait for
 //! - `store`: the stream and its chunks; `local`: the directory
 //! - `opening`, `survey`, `handover`, `reconcile`: a start; `losses`, `summary`: what a state lacks
@@ -23,6 +23,7 @@ mod name;
 mod new_opens;
 mod open_files;
 mod opening;
+mod provisional;
 mod reconcile;
 mod running;
 mod silent_writes;
@@ -35,6 +36,7 @@ mod system;
 mod tests;
 
 pub use local::folder::Status;
+pub use provisional::LastCommits;
 pub use stored::{
     Contents, Copying, Listed, PathKind, Report, Revision, Selector, Stored, Takeover, Version, is_catalog,
     set_retention_in,

@@ -254,6 +254,7 @@ impl DirectoryStart<'_> {
                 drop_deleted(start, |file| opening.is_deleted(file) && !successors.contains(file), &absent)?;
             }
             let mut databases = start.databases();
+            opening.follow_commits(&databases, || start.catalog.last_commits(url))?;
             databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
             let restored = databases.iter().filter(|it| matches!(it.capture.started(), Started::Restored(_)));
             let replaced = restored.map(|it| it.name.file.clone()).filter(|file| local.contains(file)).collect();

@@ -1,9 +1,10 @@
 //! Gives a run the executable's servers and buckets.
 
 use crate::db::holder::{self, Below, Holder};
-use crate::db::{captured, directory, list, rollback};
+use crate::db::{captured, directory, last_commits, list, rollback};
 use crate::exit::{self, Status};
 use highwater_client::{Nodes, SetupError, UrlError};
+use highwater_protect::files::LastCommits;
 use highwater_protect::{Catalog, Config, Contact, Error, Listing};
 use highwater_sqlite::capture::WriterStream;
 use std::sync::OnceLock;
@@ -76,6 +77,10 @@ impl Catalog for Stores {
 
     fn has_litestream_replica(&self, url: &str) -> Result<bool, Error> {
         self.holder(url).has_litestream_replica().map_err(typed)
+    }
+
+    fn last_commits(&self, url: &str) -> Result<Option<LastCommits>, Error> {
+        last_commits::read(url, self.nodes.as_ref()).map(Some).map_err(typed)
     }
 
     fn finish_rollback(&self, url: &str) -> Result<(), Error> {

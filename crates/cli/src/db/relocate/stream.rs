@@ -3,8 +3,9 @@
 use crate::db::capture::report;
 use crate::db::failure::failure;
 use crate::db::local::disk;
+use crate::db::names::stream_url;
 use crate::db::privacy::Privacy;
-use crate::db::{files, whole};
+use crate::db::{files, last_commits, whole};
 use crate::db::{list, rollback};
 use crate::exit::{self, Status};
 use crate::stream_requests::{fetch_head, into_result, open};
@@ -12,7 +13,7 @@ use anyhow::{Result, ensure};
 use highwater_base::Offset;
 use highwater_client::{Append, Key, Nodes, Options, Stream};
 use highwater_protect::counted;
-use highwater_protect::files::Copying;
+use highwater_protect::files::{Copying, Stored};
 use highwater_sqlite::batch::{CONTENT_TYPE, PRODUCER_ID, Until};
 use highwater_sqlite::capture::{self, Capture};
 use highwater_sqlite::replicator::{ConnectOptions, StreamError};
@@ -129,8 +130,7 @@ impl Move<'_> {
     }
 
     fn has_moved_files(&self) -> Result<bool> {
-        let stored =
-            highwater_protect::files::Stored::open(&self.to, &files::options(Some(self.nodes))).map_err(failure)?;
+        let stored = Stored::open(&self.to, &files::options(Some(self.nodes))).map_err(failure)?;
         Ok(stored.is_some_and(|stored| !stored.is_new()))
     }
 
@@ -158,9 +158,26 @@ impl Move<'_> {
         let old = self.old_stream()?;
         close(&old, &fetch_head(&old)?)?;
         if let Some(copying) = copying {
-            let stored = files::open(&self.from, Some(self.nodes))?;
+            let mut stored = files::open(&self.from, Some(self.nodes))?;
+            self.follow_commits(&mut stored)?;
             copying.finish(&stored).map_err(failure)?;
             eprintln!("{} moved to {}", counted(stored.contents().paths, "other path"), self.to);
+        }
+        Ok(())
+    }
+
+    /// Closes the databases that the last files wait for, so that those which fit them can be chosen.
+    fn follow_commits(&self, stored: &mut Stored) -> Result<()> {
+        let awaited = stored.awaited_databases();
+        for name in awaited.iter().filter(|name| !stored.is_deleted(name)) {
+            let stream = open(&stream_url(&self.from, name), self.nodes)?;
+            match fetch_head(&stream) {
+                Err(error) if exit::is(&error, Status::NotFound) => {}
+                head => close(&stream, &head?)?,
+            }
+        }
+        if !awaited.is_empty() {
+            stored.follow_commits(&last_commits::read(&self.from, Some(self.nodes))?);
         }
         Ok(())
     }

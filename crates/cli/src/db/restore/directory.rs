@@ -15,7 +15,7 @@ use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
 use highwater_protect::counted;
-use highwater_protect::files::{Selector, Stored};
+use highwater_protect::files::{LastCommits, Selector, Stored};
 use highwater_protect::record::FILES;
 use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::restore::RestoreMode;
@@ -45,6 +45,7 @@ pub(super) fn restore(
     let was_in_use = root.read_dir().is_ok_and(|mut entries| entries.next().is_some());
     let mut results = Vec::new();
     let (mut failed, mut newer) = (0, 0);
+    let mut commits = LastCommits::default();
     let leave_out = |name: &str| {
         let was_file = stored.as_ref().is_some_and(|files| files.paths().any(|path| path == Path::new(name)));
         if !was_file {
@@ -76,9 +77,16 @@ pub(super) fn restore(
                 // It fails unless the folder is empty.
                 drop(new_folders.into_iter().try_for_each(std::fs::remove_dir));
             }
-            Ok(commit) if json => results.push(json!({ "path": file, "commit": commit })),
-            Ok(commit) => println!("{} holds commit {commit}", file.display()),
+            Ok((commit, time)) => {
+                commits.add(name, commit, time.map(|time| time.0));
+                if json {
+                    results.push(json!({ "path": file, "commit": commit }));
+                } else {
+                    println!("{} holds commit {commit}", file.display());
+                }
+            }
             Err(error) => {
+                commits.leave_out(name);
                 eprintln!("highwater: {name}: {error:#}");
                 results.push(crate::db::directory::error_json(&file, &error));
                 failed += 1;
@@ -90,12 +98,8 @@ pub(super) fn restore(
     if is_whole_root && stored.as_ref().is_some_and(|stored| stored.list(&only).next().is_some()) {
         members.create_root()?;
     }
-    let has_deleted_paths = stored.as_mut().map(|stored| stored.add_files_up_to(members.latest_ms.get())).transpose();
-    if has_deleted_paths.map_err(failure)? == Some(true) {
-        eprintln!(
-            "highwater: warning: {url} was written during this restore, so the result can have files that the program \
-             has deleted or renamed meanwhile. For the state of one moment, restore with --at '1s ago'"
-        );
+    if let Some(stored) = &mut stored {
+        fit_files(url, stored, commits, |name| only.matches(name) && !lost.contains(name))?;
     }
     let mut others = Vec::new();
     if was_in_use && wanted.is_everything() {
@@ -177,6 +181,21 @@ pub(super) fn restore(
             Err(exit::with(Status::Partly, format!("{failed} of {} could not be restored", counted(all, "database"))))
         }
     }
+}
+
+/// Chooses the files that belong to the restored `commits`, beside which their writer may have been running.
+fn fit_files(url: &str, stored: &mut Stored, mut commits: LastCommits, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
+    if stored.add_files_up_to(commits.latest_ms()).map_err(failure)? {
+        eprintln!(
+            "highwater: warning: {url} was written during this restore, so the result can have files that the program \
+             has deleted or renamed meanwhile. For the state of one moment, restore with --at '1s ago'"
+        );
+    }
+    for name in stored.awaited_databases().iter().filter(|name| !is_wanted(name)) {
+        commits.leave_out(name);
+    }
+    stored.follow_commits(&commits);
+    Ok(())
 }
 
 /// The oldest commit that can be restored, if it is later than `at`.

@@ -7,12 +7,12 @@ use crate::db::{captured, whole};
 use crate::exit;
 use crate::output::Progress;
 use anyhow::{Context as _, Result};
+use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
 use highwater_sqlite::capture::{DirectoryAccess, create_directories};
 use highwater_sqlite::engine::Layout;
 use highwater_sqlite::restore::{self, RestoreMode};
-use std::cell::Cell;
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -23,13 +23,14 @@ pub(super) struct Members<'a> {
     /// What was recorded for the target itself.
     access: Option<DirectoryAccess>,
     nodes: Option<&'a Nodes>,
-    /// No restored commit is later.
-    pub latest_ms: Cell<u64>,
 }
+
+/// The number of a commit, and its time.
+type Commit = (u64, Option<Millis>);
 
 impl<'a> Members<'a> {
     pub fn new(root: &Path, access: Option<DirectoryAccess>, nodes: Option<&'a Nodes>) -> Result<Self> {
-        Ok(Self { root: std::path::absolute(root)?, access, nodes, latest_ms: Cell::new(0) })
+        Ok(Self { root: std::path::absolute(root)?, access, nodes })
     }
 
     /// Creates the target if it is missing.
@@ -52,7 +53,7 @@ impl<'a> Members<'a> {
     }
 
     /// Returns the commit that the absolute path `file` then holds.
-    pub fn restore(&self, url: &str, file: &Path, mode: RestoreMode) -> Result<u64> {
+    pub fn restore(&self, url: &str, file: &Path, mode: RestoreMode) -> Result<Commit> {
         if is_empty_and_open(file) {
             return Err(exit::coded(Code::InUse, format!("{} is open in a program; stop that first", file.display())));
         }
@@ -68,7 +69,7 @@ impl<'a> Members<'a> {
         Ok(commit)
     }
 
-    fn download(&self, url: &str, file: &Path, mode: RestoreMode) -> Result<u64> {
+    fn download(&self, url: &str, file: &Path, mode: RestoreMode) -> Result<Commit> {
         let mut progress = Progress::new("restoring");
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
         let client = connect_options(self.nodes);
@@ -78,12 +79,11 @@ impl<'a> Members<'a> {
             whole::hand_over(url, error, self.nodes);
         }
         let (restored, time) = restored?;
-        self.latest_ms.update(|latest_ms| latest_ms.max(time.map_or(u64::MAX, |time| time.0)));
-        Ok(restored.lsn)
+        Ok((restored.lsn, time))
     }
 
     /// The commit, if an earlier restore has written exactly what this one would. It finishes that one.
-    fn restored_before(&self, url: &str, file: &Path, mode: RestoreMode) -> Option<u64> {
+    fn restored_before(&self, url: &str, file: &Path, mode: RestoreMode) -> Option<Commit> {
         let has_journal = ["-wal", "-journal"].iter().any(|suffix| Layout::of(file).sidecar(suffix).exists());
         if file.metadata().ok()?.len() == 0 || has_journal || captured::is_captured(file) {
             return None;

@@ -9,7 +9,7 @@ use crate::db::described::Described;
 use crate::db::failure::failure;
 use crate::db::files::options;
 use crate::db::subject::Subject;
-use crate::db::{times, whole};
+use crate::db::{last_commits, times, whole};
 use crate::{exit, output, scratch};
 use anyhow::{Context as _, Result, ensure};
 use highwater_base::Millis;
@@ -177,7 +177,10 @@ fn continues(plan: &Plan<'_>, described: &Described, earlier: &RollbackRecord) -
 
 fn fence(plan: &mut Plan<'_>, mark: &mut Mark<'_>, earlier: Option<&RollbackRecord>) -> Result<Fenced> {
     mark.starts = plan.fence()?;
-    let takeover = plan.files.as_ref().map(Files::fence).transpose()?;
+    let mut takeover = plan.files.as_ref().map(Files::fence).transpose()?;
+    if let Some(takeover) = takeover.as_mut().filter(|takeover| takeover.awaits_commits()) {
+        takeover.follow_commits(&last_commits::read(&plan.subject.url, plan.nodes)?).map_err(failure)?;
+    }
     let described = Described::of(plan.subject, plan.nodes)?;
     if let Some(earlier) = earlier.filter(|earlier| continues(plan, &described, earlier)) {
         return Ok(Fenced { takeover, record: earlier.clone() });

@@ -8,6 +8,7 @@ use crate::restore::source::{Source, failure};
 use crate::{addresses, output};
 use anyhow::{Result, ensure};
 use highwater_node::backup::streams_below;
+use highwater_protect::files::LastCommits;
 use highwater_protect::names::file_name;
 use highwater_sqlite::batch::CONTENT_TYPE;
 use highwater_sqlite::capture::DirectoryStream;
@@ -34,7 +35,7 @@ pub(super) fn run(directory: &str, members: &[String], scratch: &Path, arguments
     let mut pages = Vec::new();
     let mut lacking = Vec::new();
     for member in members {
-        match restore((directory, member), false, scratch, arguments) {
+        match restore((directory, member), None, scratch, arguments) {
             Ok((page, losses)) => {
                 pages.push(page);
                 lacking.extend(losses);
@@ -51,10 +52,10 @@ pub(super) fn run(directory: &str, members: &[String], scratch: &Path, arguments
     item::report(lacking)
 }
 
-/// With `has_files`, it has no commit after the point that its files are from.
+/// Beside files, it has no commit after the point that those are from, and adds its last one to `commits`.
 pub(super) fn restore(
     (directory, member): (&str, &str),
-    has_files: bool,
+    commits: Option<&mut LastCommits>,
     scratch: &Path,
     arguments: &RestoreArguments,
 ) -> Result<(Value, Vec<String>)> {
@@ -67,11 +68,15 @@ pub(super) fn restore(
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(&root))?;
     let name = format!("{directory}/{member}");
     let rebuild = Rebuild { name: &name, file, scratch: scratch.path(), arguments };
-    let Rebuilt { source, commit, contents, lacking, .. } = if has_files {
+    let Rebuilt { source, commit, contents, lacking, .. } = if commits.is_some() {
         rebuild.at_end_of(Source::open(&arguments.backup, &arguments.point, arguments.except_damaged)?)?
     } else {
         rebuild.run()?
     };
+    if let Some(commits) = commits {
+        let last = contents.as_ref().and_then(|it| it.last.as_ref());
+        commits.add(&file_name(member), commit, last.and_then(|last| last.time_ms));
+    }
     if let Some(into) = &arguments.into {
         let url = addresses::stream_url(into, arguments.url.trim_end_matches('/'));
         push(&rebuild.file, &addresses::below(&url, member), contents, arguments)?;

@@ -6,7 +6,7 @@ use crate::{addresses, output};
 use anyhow::{Context as _, Result};
 use highwater_client::Nodes;
 use highwater_protect::counted;
-use highwater_protect::files::Stored;
+use highwater_protect::files::{LastCommits, Stored};
 use highwater_protect::names::file_name;
 use highwater_sqlite::capture::CatalogStream;
 use highwater_sqlite::replicator::ConnectOptions;
@@ -38,23 +38,25 @@ impl Files {
     }
 
     pub fn restore(self, name: &str, scratch: &Path, arguments: &RestoreArguments) -> Result<()> {
-        let Self { stored, mut lacking, _server } = self;
+        let Self { mut stored, mut lacking, _server } = self;
         let mut members = directory::members(name, scratch, arguments)?;
         members.retain(|member| !stored.is_deleted(&file_name(member)));
-        if let Some(into) = &arguments.into {
-            stored
-                .copy_to(&addresses::stream_url(into, arguments.url.trim_end_matches('/')))
-                .context("nothing was restored")?;
-        }
-        let mut pages = Vec::new();
+        let url = arguments.into.as_ref().map(|into| addresses::stream_url(into, arguments.url.trim_end_matches('/')));
+        let copying = url.map(|url| stored.begin_copy(&url)).transpose().context("nothing was restored")?;
+        let (mut pages, mut commits) = (Vec::new(), LastCommits::default());
         for member in &members {
-            match directory::restore((name, member), true, scratch, arguments) {
+            commits.leave_out(&file_name(member));
+            match directory::restore((name, member), Some(&mut commits), scratch, arguments) {
                 Ok((page, losses)) => {
                     pages.push(page);
                     lacking.extend(losses);
                 }
                 Err(error) => lacking.push(format!("{member} is not restored: {error:#}")),
             }
+        }
+        stored.follow_commits(&commits);
+        if let Some(copying) = copying {
+            copying.finish(&stored).context("the other files were not restored")?;
         }
         if let Some(root) = &arguments.to {
             let databases = Vec::from_iter(members.iter().map(|member| file_name(member)));

@@ -34,6 +34,8 @@ pub struct Link {
     pub stalls_uploads: AtomicBool,
     /// The same, but it continues afterwards.
     pub holds_uploads: AtomicBool,
+    /// Each write to the stream of `app.db` loses its connection.
+    pub refuses_commits: AtomicBool,
     /// This many of the next responses become the 404 of a proxy that has no server.
     pub unrouted: AtomicU64,
     pub listing_delay_ms: AtomicU64,
@@ -54,6 +56,11 @@ impl Link {
             let lists_folders = bytes.starts_with(b"GET /bucket?delimiter") || bytes.starts_with(b"GET /v1/databases?");
             if lists_folders && link.failing_listings.load(SeqCst) > 0 {
                 link.failing_listings.fetch_sub(1, SeqCst);
+                return Verdict::Close;
+            }
+            let target = String::from_utf8_lossy(bytes.split(|byte| *byte == b'\r').next().unwrap_or_default());
+            let is_commit = (target.starts_with("PUT ") || target.starts_with("POST ")) && target.contains("/app.db");
+            if is_commit && link.refuses_commits.load(SeqCst) {
                 return Verdict::Close;
             }
             while link.holds_uploads.load(SeqCst) && *sent > 200_000 {

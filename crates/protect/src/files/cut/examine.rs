@@ -5,7 +5,7 @@ use super::logs::{Lag, TextLog};
 use super::reading::{Reader as _, Reading, Reuse, check_size};
 use super::state::{Cutter, Examined};
 use crate::error::Result;
-use crate::files::entry::{Content, Entry, Kind, Pinned as _, Stat, hash};
+use crate::files::entry::{Content, Entry, Kind, Pinned, Stat, hash, ranges};
 use crate::files::name::Name;
 use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
@@ -30,6 +30,16 @@ const GROWTH_BYTES_MIN: u64 = 1 << 20;
 pub(super) const TICK_MS_MAX: u64 = 2_000;
 /// Hashing a larger log every few seconds would delay responses.
 const WHOLE_LOG_BYTES_MAX: u64 = 8 << 20;
+
+fn begins_with(file: &impl Pinned, stored: &Content) -> bool {
+    match stored {
+        Content::Inline(bytes) => file.read(0..stored.bytes()).is_ok_and(|start| *start == **bytes),
+        Content::Chunks(chunks) => {
+            ranges(chunks).zip(&**chunks).all(|(range, it)| file.read(range).is_ok_and(|part| hash(&part) == it.hash))
+        }
+        Content::Directory | Content::Link(_) => false,
+    }
+}
 
 impl<H: Host> Cutter<H> {
     /// Examines these paths, and what may have changed below them.
@@ -158,6 +168,13 @@ impl<H: Host> Cutter<H> {
             return Ok(());
         }
         self.pending.remove(name);
+        // The second read shows whether a large file has only grown.
+        let has_grown = |previous| {
+            if pin.is_copy() { begins_with(&pin, previous) } else { is_continued && reuse != Reuse::Nothing }
+        };
+        if !previous.as_ref().is_none_or(has_grown) {
+            self.draft.replaced.insert(name.clone());
+        }
         let (pinned, previous) = ((stat, pin), previous.as_ref().map_or(&[][..], Content::chunks));
         let mut reading = match earlier {
             Some(Examined { reading, .. }) if reading.can_follow(&pinned) => {

@@ -8,7 +8,8 @@ use crate::error::Result;
 use crate::files::catalog::{Catalog, Cut};
 use crate::files::entry::{Content, Stat};
 use crate::files::name::Name;
-use std::collections::BTreeSet;
+use crate::files::provisional::Unsent;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 /// The databases at one instant.
@@ -27,7 +28,7 @@ pub(super) type PinOf<H> = <<H as Host>::Reader as Reader>::Pin;
 
 /// A method that returns a [`Result`] waits out an outage. Its error ends the run.
 pub(crate) trait Host {
-    type Commits;
+    type Commits: Clone;
     type Reader: Reader;
 
     fn reader(&mut self) -> &mut Self::Reader;
@@ -41,8 +42,12 @@ pub(crate) trait Host {
     /// Lets the replicators send these.
     fn release(&mut self, commits: &Self::Commits);
     fn is_replicated(&self, commits: &Self::Commits) -> bool;
-    /// Whether the program has made a commit after these. `true` if in doubt.
-    fn has_later_commit(&mut self, commits: &Self::Commits) -> bool;
+    /// What the streams lack of these.
+    fn unsent(&self, commits: &Self::Commits) -> Vec<Unsent>;
+    /// A new note, if the program may have made a commit after these. The next note has its departures.
+    fn note_if_later(&mut self, commits: &Self::Commits) -> Option<Note<Self::Commits>>;
+    /// Where the streams of these databases end, except for those that have left.
+    fn last_commits(&self, databases: BTreeSet<&Name>) -> BTreeMap<Name, u64>;
 
     /// `None` if it is gone, or is nothing that the catalog holds.
     fn stat(&mut self, name: &Name) -> io::Result<Option<Stat>>;

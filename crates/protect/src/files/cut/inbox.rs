@@ -5,9 +5,11 @@
 use super::logs::{TextLog, Touch};
 use crate::files::entry::{Attributes, Pinned, Stat};
 use crate::files::name::Name;
+use crate::files::provisional::Unsent;
 use highwater_base::planted::{Bug, active};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
+use std::sync::Arc;
 
 /// More changed paths are found by a scan instead, as during a long outage.
 const CHANGED_MAX: usize = 100_000;
@@ -48,6 +50,8 @@ pub(crate) struct Inbox {
     pub(super) stored_pass: u64,
     /// It also has the deletions.
     pub(super) covered_pass: u64,
+    /// The catalog's last cuts that may lack their commits, each with its first pass.
+    pub(super) provisional: VecDeque<(u64, Arc<[Unsent]>)>,
     /// When the directory was last known to have nothing that the catalog lacks.
     pub(super) equal_ms: u64,
 }
@@ -112,6 +116,23 @@ impl Inbox {
 
     pub fn covers(&self, ticket: u64) -> bool {
         self.covered_pass >= ticket
+    }
+
+    /// Invariant 14: a ticket that is covered also needs the commits of one of these cuts, if there are any. The first is
+    /// its own, which may wait for a database that has left.
+    pub fn provisional_cuts(&self, ticket: u64) -> Option<[(u64, Arc<[Unsent]>); 2]> {
+        let own = self.provisional.partition_point(|(first_pass, _)| *first_pass <= ticket).checked_sub(1)?;
+        let cuts = [self.provisional[own].clone(), self.provisional.back()?.clone()];
+        (!active(Bug::FilesConfirmProvisional)).then_some(cuts)
+    }
+
+    /// Notes that the streams have the commits of the cut with this first pass.
+    pub fn confirm(&mut self, first_pass: u64) {
+        self.provisional.retain(|(other, _)| *other > first_pass);
+    }
+
+    pub(super) fn keep_provisional(&mut self, count: usize) {
+        self.provisional.drain(..self.provisional.len().saturating_sub(count));
     }
 
     /// Whether every file that a commit so far can name is stored.

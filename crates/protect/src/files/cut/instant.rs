@@ -23,6 +23,8 @@ const QUIET_PASSES: u64 = 32;
 /// The last note of a cut.
 pub(super) struct Instant<C> {
     pub note: Note<C>,
+    /// The commits that may precede its files. They are the note's, unless the program has outrun that.
+    pub needed: C,
     /// The pass that followed the note.
     pub noted_pass: u64,
     pub time_ms: u64,
@@ -51,13 +53,15 @@ impl<H: Host> Cutter<H> {
         loop {
             // A stopped program may hold a lock that the note waits for.
             self.host.reader().resume();
-            let (note, time_ms) = (self.host.note(), self.host.reader().now_ms());
+            let (mut note, time_ms) = (self.host.note(), self.host.reader().now_ms());
             notes += 1;
             self.draft.vanished.clear();
-            let mut first_pass = None;
+            self.draft.replaced.clear();
+            let (mut first_pass, mut has_changed) = (None, false);
             loop {
                 let pass = self.run_pass(first_pass.is_none().then_some(&note))?;
                 passes += 1;
+                has_changed |= !pass.is_quiet;
                 let noted_pass = *first_pass.get_or_insert(self.draft.at.pass);
                 if !pass.has_new_members {
                     stored_pass = self.draft.at.pass;
@@ -68,12 +72,28 @@ impl<H: Host> Cutter<H> {
                 self.host.inbox(|inbox| inbox.events.has_new_members |= pass.has_new_members);
                 let is_late = self.host.reader().now_ms().abs_diff(began_ms) >= wait_ms;
                 let may_end = pass.is_quiet || (passes >= QUIET_PASSES && self.try_to_end(is_late));
-                if may_end && !active(Bug::FilesCutOnce) {
-                    self.mark_vanished(&note, pass.is_paused);
+                if !may_end && !active(Bug::FilesCutOnce) {
+                    continue;
                 }
-                if may_end || active(Bug::FilesCutOnce) {
-                    return Ok(Instant { note, noted_pass, time_ms, stored_pass });
+                // A stopped program may hold a lock that the look at its commits waits for.
+                let must_look = has_changed && !pass.is_paused && !active(Bug::FilesCutOnce);
+                let later = if must_look { self.host.note_if_later(&note.commits) } else { None };
+                let may_be_outrun = later.is_some() || pass.is_paused;
+                let later = later.filter(|_| note.is_complete && !active(Bug::FilesIgnoreLaterCommits));
+                if later.is_some() && !self.draft.replaced.is_empty() {
+                    // Invariant 14: neither version of such a file is known to fit the noted commits.
+                    if !is_late {
+                        break;
+                    }
+                    self.draft.marked.extend(self.draft.replaced.iter().cloned());
+                    self.pending.unsettled.append(&mut self.draft.replaced);
                 }
+                if may_be_outrun {
+                    self.mark_vanished(&note);
+                }
+                note.is_complete &= later.as_ref().is_none_or(|later| later.is_complete);
+                let needed = later.map_or_else(|| note.commits.clone(), |later| later.commits);
+                return Ok(Instant { note, needed, noted_pass, time_ms, stored_pass });
             }
         }
     }
@@ -114,14 +134,10 @@ impl<H: Host> Cutter<H> {
 
     /// A cut that has run out of notes may send a commit that names a file which is gone, and was never stored. The
     /// commit that drops that name would then follow the note. Until it is replicated, the state is not whole.
-    fn mark_vanished(&mut self, note: &Note<H::Commits>, is_paused: bool) {
+    fn mark_vanished(&mut self, note: &Note<H::Commits>) {
         let mut vanished = std::mem::take(&mut self.draft.vanished);
         vanished.retain(|name| !self.known.paths().contains_key(name) && !self.pending.contains(name));
         if vanished.is_empty() || self.host.is_replicated(&note.commits) {
-            return;
-        }
-        // A stopped program may hold a lock that the look at its commits waits for.
-        if !is_paused && !self.host.has_later_commit(&note.commits) {
             return;
         }
         for name in vanished {

@@ -1,9 +1,10 @@
 //! Decides what the catalog records, and in which order. It does no I/O of its own.
 //!
 //! A *cut* is the changed paths and each database's commit at one instant. The store gets its chunks, then its entries,
-//! then its commits, and then its deletions, so every moment in between can be restored. The invariants are numbered as
-//! in `docs/internals/files.md`.
+//! then its commits, and then its deletions. A reader undoes entries whose commits are missing, so every moment in between
+//! can be restored. The invariants are numbered as in `docs/internals/files.md`.
 
+mod commits;
 mod contents;
 mod deletions;
 mod examine;
@@ -54,7 +55,10 @@ impl<H: Host> Cutter<H> {
                 }
             }
         }
+        let provisional = catalog.provisional.iter().map(|cut| (0, cut.commits.as_slice().into()));
+        host.inbox(|inbox| inbox.provisional = provisional.collect());
         Self {
+            provisional_total: catalog.provisional.len() as u64,
             draft: Draft { marked: catalog.pending.clone(), ..Draft::default() },
             host,
             catalog,
@@ -145,6 +149,7 @@ impl<H: Host> Cutter<H> {
             || !self.draft.other.is_empty()
             || self.draft.sends_lagging
             || (is_replicated && self.awaits_commits())
+            || self.has_confirmed_uploads()
     }
 
     /// Whether a response may be waiting for a deletion, or for a complete note.
@@ -156,12 +161,18 @@ impl<H: Host> Cutter<H> {
         !self.deletions.is_empty()
     }
 
+    /// Whether a stop has more to store.
+    pub fn is_unfinished(&self) -> bool {
+        self.pending.uploads().len() > 0 || self.deletions.awaited(None).next().is_some()
+    }
+
     /// Whether deletions stay unrecorded, because the last database went with them.
     pub fn withholds_deletions(&self) -> bool {
         self.deletions.is_wiped && self.has_unstored_deletions()
     }
 
-    pub fn awaits_deletions(&self) -> bool {
+    /// Whether a deletion waits only for commits.
+    fn awaits_deletions(&self) -> bool {
         self.deletions.awaited(self.oldest_pending()).next().is_some()
     }
 
@@ -180,7 +191,7 @@ impl<H: Host> Cutter<H> {
         let (first_pass, since_ms) = self.host.inbox(|inbox| (inbox.pass + 1, inbox.equal_ms));
         self.draft.at = Seen { first_pass, pass: first_pass };
         self.draft.since_ms = since_ms;
-        let Instant { note, noted_pass, time_ms, stored_pass } = loop {
+        let Instant { note, needed, noted_pass, time_ms, stored_pass } = loop {
             let instant = self.find_instant()?;
             if active(Bug::FilesSendCommitsFirst) {
                 self.host.release(&instant.note.commits);
@@ -202,8 +213,11 @@ impl<H: Host> Cutter<H> {
         }
         assert!(self.draft.pinned.is_empty(), "the chunks of a cut are stored before its entries");
         self.host.require_in_place()?;
-        self.check_replication(&note, noted_pass);
-        let changes = self.take_changes();
+        self.check_replication(note.is_complete.then_some(&needed), noted_pass);
+        // No state precedes the first cut.
+        let unsent = if self.catalog.cuts == 0 { Vec::new() } else { self.host.unsent(&needed) };
+        let changes = self.take_changes(!unsent.is_empty());
+        let changes = self.tie(changes, &unsent);
         self.incomplete_since = if note.is_complete { None } else { self.incomplete_since.or(Some(first_pass)) };
         let deletions = self.deletions.awaited(self.oldest_pending()).map(|seen| seen.first_pass);
         let covered_pass = deletions.chain(self.incomplete_since).map(|pass| pass - 1).fold(stored_pass, u64::min);
@@ -211,7 +225,7 @@ impl<H: Host> Cutter<H> {
         self.host.inbox(|inbox| inbox.covered_pass = inbox.covered_pass.min(covered_pass));
 
         // Invariant 6: responses pass a deletion that waits for a pending file, so a start must not restore that path.
-        if self.pending.uploads().len() > 0 && !self.deletions.is_wiped {
+        if self.pending.has_uploads() && !self.deletions.is_wiped {
             let new = self.deletions.files.iter().filter(|(_, seen)| seen.first_pass == first_pass);
             self.host.record_deletions(new.map(|(name, _)| name.clone()).collect());
         }
@@ -233,17 +247,18 @@ impl<H: Host> Cutter<H> {
         // Invariant 5: only now may a stream get a row that names one of these files.
         self.host.release(&note.commits);
         if note.is_complete && self.awaited.is_none() && !self.deletions.is_empty() {
-            self.awaited = Some((noted_pass, note.commits));
+            self.awaited = Some((noted_pass, needed));
         }
         self.draft = Draft::default();
         Ok(())
     }
 
-    fn check_replication(&mut self, note: &Note<H::Commits>, noted_pass: u64) {
+    /// `needed` is `None` after an incomplete note.
+    fn check_replication(&mut self, needed: Option<&H::Commits>, noted_pass: u64) {
         if let Some((pass, _)) = self.awaited.take_if(|(_, commits)| self.host.is_replicated(commits)) {
             self.deletions.replicated_pass = self.deletions.replicated_pass.max(pass);
         }
-        if note.is_complete && self.host.is_replicated(&note.commits) {
+        if needed.is_some_and(|commits| self.host.is_replicated(commits)) {
             self.deletions.replicated_pass = noted_pass;
         }
     }
@@ -254,6 +269,7 @@ impl<H: Host> Cutter<H> {
         }
         self.host.append(&cut)?;
         self.catalog.apply(&cut);
+        self.await_commits(cut.changes.iter().any(|change| matches!(change, Change::Provisional(_))));
         for change in cut.changes {
             let (name, is_file) = match change {
                 Change::Put(name, entry) => (name, entry.content.kind() == Kind::File),

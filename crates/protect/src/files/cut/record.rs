@@ -1,5 +1,6 @@
 //! Turns what a cut has gathered into changes of the catalog.
 
+use super::commits::Changes;
 use super::host::Host;
 use super::state::Cutter;
 use crate::files::catalog::{Change, Obstacle};
@@ -9,9 +10,9 @@ use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 
 impl<H: Host> Cutter<H> {
-    pub(super) fn take_changes(&mut self) -> Vec<Change> {
-        let changes = self.gather_changes();
-        let touched = Vec::from_iter(changes.iter().filter_map(|change| match change {
+    pub(super) fn take_changes(&mut self, is_provisional: bool) -> Changes {
+        let Changes { settled, latest } = self.gather_changes(is_provisional);
+        let touched = Vec::from_iter(latest.iter().filter_map(|change| match change {
             Change::Put(name, entry) if self.is_only_touched(name, entry) => Some((name.clone(), entry.clone())),
             _ => None,
         }));
@@ -20,12 +21,12 @@ impl<H: Host> Cutter<H> {
             self.host.inbox(|inbox| inbox.empty_files.insert(name.clone(), entry.attributes));
         }
         // Invariant 9: a program that touches a file for each request would otherwise pay an upload for every read.
-        if touched.len() == changes.len() && !self.draft.sends_lagging && !self.is_closing {
+        if touched.len() == settled.len() + latest.len() && !self.draft.sends_lagging && !self.is_closing {
             self.unsent_times.extend(touched);
-            return Vec::new();
+            return Changes::default();
         }
         let earlier = std::mem::take(&mut self.unsent_times).into_iter();
-        earlier.map(|(name, entry)| Change::Put(name, entry)).chain(changes).collect()
+        Changes { settled: earlier.map(|(name, entry)| Change::Put(name, entry)).chain(settled).collect(), latest }
     }
 
     fn is_only_touched(&self, name: &Name, Entry { attributes, content }: &Entry) -> bool {
@@ -33,9 +34,11 @@ impl<H: Host> Cutter<H> {
         self.catalog.entries.get(name).is_some_and(is_same) && !self.catalog.pending.contains(name)
     }
 
-    fn gather_changes(&mut self) -> Vec<Change> {
-        let mut changes = std::mem::take(&mut self.draft.other);
-        let mut due = self.deletions.take_due(self.oldest_pending());
+    fn gather_changes(&mut self, is_provisional: bool) -> Changes {
+        let (mut settled, mut changes) = (std::mem::take(&mut self.draft.other), Vec::new());
+        let ended = self.confirm_uploads(is_provisional);
+        settled.extend(ended.iter().map(|name| self.catalog.without_pending(name)));
+        let due = self.deletions.take_due(self.oldest_pending());
         self.draft.entries.retain(|name, entry| self.catalog.entries.get(name) != Some(entry));
         self.stage_folder_times(&due.files);
         let entries = std::mem::take(&mut self.draft.entries);
@@ -45,18 +48,19 @@ impl<H: Host> Cutter<H> {
         let is_wiped = self.deletions.is_wiped;
         let is_displaced = |name: &Name| !is_wiped && (entries.contains_key(name) || name.ancestors().any(is_file));
         let displaced = self.deletions.databases.extract_if(.., |name, _| is_displaced(name));
-        due.databases.extend(displaced.map(|(name, _)| name));
+        let mut displaced = Vec::from_iter(displaced.map(|(name, _)| name));
         // No capture reports the end of an excluded one.
         let is_stored_file = |name: Name| {
             let entry = entries.get(&name).or_else(|| self.catalog.entries.get(&name));
             entry.is_some_and(|entry| entry.content.kind() != Kind::Directory)
         };
-        due.databases
-            .extend(self.excluded_databases.extract_if(.., |name| name.ancestors().skip(1).any(is_stored_file)));
+        displaced.extend(self.excluded_databases.extract_if(.., |name| name.ancestors().skip(1).any(is_stored_file)));
 
         let mut marks = Vec::new();
         for name in std::mem::take(&mut self.draft.marked).into_iter().filter(|name| !name.is_root()) {
-            let is_marked = self.catalog.pending.contains(&name) && !entries.contains_key(&name);
+            let was_marked = self.catalog.pending.contains(&name) && !ended.contains(&name);
+            self.hold_mark(&name, was_marked && is_provisional);
+            let is_marked = was_marked && !entries.contains_key(&name);
             let obstacle = self.pending.obstacle(&name);
             let recorded = if is_marked { self.catalog.obstacle(&name) } else { Obstacle::Upload };
             if self.pending.needs_mark(&name) && obstacle != recorded {
@@ -65,7 +69,9 @@ impl<H: Host> Cutter<H> {
             match (self.pending.needs_mark(&name), is_marked) {
                 (true, false) if !active(Bug::FilesHidePending) => marks.push(Change::Pending(name)),
                 // The mark of a deleted file goes with its entry, because a row may name it until then.
-                (false, true) if !self.deletions.files.contains_key(&name) => {
+                (false, true)
+                    if !self.deletions.files.contains_key(&name) && due.files.binary_search(&name).is_err() =>
+                {
                     changes.push(self.catalog.without_pending(&name));
                 }
                 _ => {}
@@ -81,16 +87,18 @@ impl<H: Host> Cutter<H> {
             if self.pending.needs_mark(&name) {
                 marks.push(Change::Pending(name.clone()));
             }
-            changes.push(Change::Remove(name));
+            settled.push(Change::Remove(name));
         }
         changes.extend(marks);
         changes.extend(std::mem::take(&mut self.draft.flaws).into_values().flatten());
-        for name in due.databases.into_iter().filter(|_| !active(Bug::FilesKeepDatabases)) {
-            self.deletions.remember(name.clone(), None);
-            changes.push(Change::DeleteDatabase(name, self.host.latest_ms()));
+        for (names, changes) in [(due.databases, &mut settled), (displaced, &mut changes)] {
+            for name in names.into_iter().filter(|_| !active(Bug::FilesKeepDatabases)) {
+                self.deletions.remember(name.clone(), None);
+                changes.push(Change::DeleteDatabase(name, self.host.latest_ms()));
+            }
         }
-        changes.extend(due.successors.into_iter().map(Change::ForgetDeletion));
-        changes
+        settled.extend(due.successors.into_iter().map(Change::ForgetDeletion));
+        Changes { settled, latest: changes }
     }
 
     /// It is looked up only for deletions, because a first upload has many pending files.

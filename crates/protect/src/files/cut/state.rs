@@ -31,6 +31,8 @@ pub(crate) struct Cutter<H: Host> {
     pub(super) deletions: Deletions,
     /// The note that deletions wait for, with its pass.
     pub(super) awaited: Option<(u64, H::Commits)>,
+    /// How many cuts have been provisional, with those that the start has found so.
+    pub(super) provisional_total: u64,
     /// The first pass of the cuts whose notes were incomplete.
     pub(super) incomplete_since: Option<u64>,
     pub(super) draft: Draft<PinOf<H>>,
@@ -64,6 +66,8 @@ pub(super) struct Draft<P> {
     pub has_missed: bool,
     /// The paths that were found gone since the last note, and that were never stored.
     pub vanished: BTreeSet<Name>,
+    /// The files that were read since the last note, and no longer begin with their stored contents.
+    pub replaced: BTreeSet<Name>,
     /// How long it has waited for files that are empty, and for those that grow.
     pub emptied_ms: u64,
     pub followed_ms: u64,
@@ -93,6 +97,7 @@ impl<P> Default for Draft<P> {
             renamed: BTreeMap::new(),
             has_missed: false,
             vanished: BTreeSet::new(),
+            replaced: BTreeSet::new(),
             emptied_ms: 0,
             followed_ms: 0,
             torn: BTreeMap::new(),

@@ -1,6 +1,7 @@
 //! The files' part of a start. It looks before any claim, and replaces files only after all of them. Only what is in the
 //! way of a database is moved earlier.
 
+mod commits;
 mod excluded;
 mod late;
 mod notices;

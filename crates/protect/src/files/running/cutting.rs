@@ -39,6 +39,8 @@ const COMMIT_POLL: Duration = Duration::from_millis(2);
 const CHORE_INTERVAL: Duration = Duration::from_secs(5);
 /// No event shows a write through a mapping or an outside link. This finds one among 100,000 files in ten minutes.
 const RECHECKS_PER_CHORE: usize = 1_000;
+/// Until a further cut says that its commits are stored, an idle directory's last one keeps the versions before it.
+const CONFIRMATION_DELAY: Duration = Duration::from_secs(60);
 const INDEX_INTERVAL: Duration = Duration::from_secs(60);
 /// A first start with no more files than this, and no more than `--files-wait` in all, leaves none pending.
 const FEW_FILES: usize = 256;
@@ -179,6 +181,7 @@ impl Cutting {
             let may_cut = barrier.is_awaited() || self.cut_at.elapsed() >= CUT_INTERVAL;
             let has_events = barrier.inbox(|inbox| !inbox.events.is_empty());
             mappings::take_scans(&mut self.cutter);
+            self.cutter.note_stored_commits();
             self.step(may_cut && (has_events || self.cutter.has_work()), false)?;
             if !(may_cut && has_events) {
                 let is_urgent = barrier.is_awaited() && self.cutter.awaits_commits();
@@ -273,6 +276,9 @@ impl Cutting {
         self.cutter.host.require_in_place()?;
         if self.indexed.is_none_or(|(at, cuts)| cuts != self.cutter.catalog.cuts && at.elapsed() >= INDEX_INTERVAL) {
             self.save_index();
+        }
+        if self.cut_at.elapsed() >= CONFIRMATION_DELAY {
+            self.cutter.confirm_all();
         }
         self.follow_retention();
         upkeep::expire_database(&mut self.cutter);
@@ -409,9 +415,10 @@ impl Cutting {
     fn store_the_rest(&mut self) -> Result<()> {
         let barrier = self.shared.barrier.clone();
         let _awaited = barrier.begin_wait();
+        self.cutter.confirm_all();
         self.step(true, true)?;
         self.hold_mark();
-        while (self.cutter.pending.uploads().len() > 0 || self.cutter.awaits_deletions()) && !barrier.has_ended() {
+        while self.cutter.is_unfinished() && !barrier.has_ended() {
             std::thread::park_timeout(COMMIT_POLL);
             self.step(self.cutter.has_work(), true)?;
         }

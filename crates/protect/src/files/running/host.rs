@@ -1,20 +1,22 @@
 //! Gives the cuts the real directory, databases and store.
 
 use super::reader::OsReader;
-use super::shared::{Members, Membership, Shared};
+use super::shared::{Members, Membership, Shared, last_commits};
 use crate::config::FilesConfig;
 use crate::error::{Error, Result};
 use crate::files::catalog::{Catalog, Change, Cut};
 use crate::files::cut::{Host, Inbox, Lag, Note, Pending};
 use crate::files::entry::{Content, Stat};
 use crate::files::name::Name;
+use crate::files::provisional::Unsent;
 use crate::files::store::writer::Writer;
 use crate::files::summary::Summary;
 use crate::files::system::now_ms;
 use crate::member::Database;
 use crate::tree::exclude::is_excluded;
 use highwater_base::Lock as _;
-use std::collections::BTreeSet;
+use highwater_sqlite::capture::Started;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -44,8 +46,28 @@ impl OsHost {
     }
 }
 
+/// The last commit of a database in a note.
+#[derive(Clone)]
+pub(super) struct Noted {
+    database: Arc<Database>,
+    commit: u64,
+    /// Capture has paused, so the program may have made a further one.
+    may_have_more: bool,
+}
+
+impl Noted {
+    fn unsent(&self) -> Option<Unsent> {
+        let Database { name, capture, .. } = &*self.database;
+        let (stored, needed) = (capture.acknowledged_commit(), self.commit + u64::from(self.may_have_more));
+        // No earlier state of the directory lacks a database that the start has found.
+        let is_first_upload = stored == 0 && capture.started() == Started::Uploading;
+        let database = Name::parse(name.relative.as_bytes())?;
+        (stored < needed && !is_first_upload).then_some(Unsent { database, stored, needed })
+    }
+}
+
 impl Host for OsHost {
-    type Commits = Vec<(Arc<Database>, u64)>;
+    type Commits = Vec<Noted>;
     type Reader = OsReader;
 
     fn reader(&mut self) -> &mut OsReader {
@@ -73,24 +95,26 @@ impl Host for OsHost {
         // As a file, such a database would displace the one that had its name, whose rows may be nowhere else yet.
         let mut databases = BTreeSet::from_iter(postponed.iter().filter_map(|it| name_of(it)));
         let mut is_complete = !is_failing && postponed.is_empty();
+        let mut commits = Vec::new();
         for (database, ticket) in awake.iter().zip(tickets) {
             let is_logged = !is_failing && ticket.is_some_and(|ticket| database.capture.await_logged(ticket));
             if !is_logged {
                 is_complete = false;
                 databases.extend(name_of(&database.name.file));
             }
+            let (commit, may_have_more) = (database.capture.logged_commit(), !is_logged && !is_failing);
+            commits.push(Noted { database: database.clone(), commit, may_have_more });
         }
         // Any other member only looks like a database, and is stored as a file.
         let captured = all.iter().filter(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
         databases.extend(captured.filter_map(|it| name_of(&it.name.file)));
-        let commits = awake.iter().map(|it| (it.clone(), it.capture.logged_commit())).collect();
         let mut departed = Vec::from_iter(departed.iter().filter_map(|it| name_of(it)));
         departed.append(&mut self.departed);
         Note { databases, departed, commits, is_complete, is_failing }
     }
 
     fn release(&mut self, commits: &Self::Commits) {
-        for (database, commit) in commits {
+        for Noted { database, commit, .. } in commits {
             database.capture.release(*commit);
         }
     }
@@ -98,17 +122,25 @@ impl Host for OsHost {
     fn is_replicated(&self, commits: &Self::Commits) -> bool {
         // The stream of a database that has left gets no further commit.
         let has_left = |database| !self.members.all().iter().any(|it| Arc::ptr_eq(it, database));
-        commits.iter().all(|(database, commit)| database.capture.acknowledged_commit() >= *commit || has_left(database))
+        commits.iter().all(|it| it.database.capture.acknowledged_commit() >= it.commit || has_left(&it.database))
     }
 
-    fn has_later_commit(&mut self, commits: &Self::Commits) -> bool {
-        let later = self.note();
-        self.departed = later.departed;
-        let is_new = |(database, commit): &(Arc<Database>, u64)| {
-            let noted = commits.iter().find(|(other, _)| Arc::ptr_eq(other, database));
-            *commit > noted.map_or_else(|| database.capture.acknowledged_commit(), |(_, noted)| *noted)
+    fn unsent(&self, commits: &Self::Commits) -> Vec<Unsent> {
+        commits.iter().filter_map(Noted::unsent).collect()
+    }
+
+    fn note_if_later(&mut self, commits: &Self::Commits) -> Option<Note<Self::Commits>> {
+        let mut later = self.note();
+        self.departed = std::mem::take(&mut later.departed);
+        let is_new = |Noted { database, commit, .. }: &Noted| {
+            let noted = commits.iter().find(|it| Arc::ptr_eq(&it.database, database));
+            *commit > noted.map_or_else(|| database.capture.acknowledged_commit(), |it| it.commit)
         };
-        !later.is_complete || later.commits.iter().any(is_new)
+        (!later.is_complete || later.commits.iter().any(is_new)).then_some(later)
+    }
+
+    fn last_commits(&self, databases: BTreeSet<&Name>) -> BTreeMap<Name, u64> {
+        last_commits(&*self.members, &databases)
     }
 
     fn stat(&mut self, name: &Name) -> io::Result<Option<Stat>> {

@@ -25,6 +25,7 @@ use std::time::Duration;
 const CLAIMS_MAX: usize = 8;
 /// While the program runs, a failure is reported after this time.
 const REPORT_DELAY: Duration = Duration::from_secs(2);
+const FOREVER: Duration = Duration::MAX;
 /// A server's error code for a chunk beyond its limit.
 pub(crate) const CHUNK_LIMIT_CODE: &str = "STAGED_PARTS_LIMIT";
 
@@ -153,7 +154,7 @@ impl Writer {
 
     /// Repeats `attempt` until it succeeds or cannot, if the writer is [persisting](Self::persisting).
     pub fn persist<T>(&self, attempt: impl FnMut() -> Result<T>) -> Result<T> {
-        let result = self.outlast_failures(attempt);
+        let result = self.outlast_failures(FOREVER, attempt);
         self.count_progress();
         result
     }
@@ -164,7 +165,7 @@ impl Writer {
         }
     }
 
-    fn outlast_failures<T>(&self, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    fn outlast_failures<T>(&self, timeout: Duration, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
         let Some(activity) = &self.activity else { return attempt() };
         let may_pass = |error: &Error| !is_final(error) && !activity.is_abandoned.load(SeqCst);
         let operation = || match attempt() {
@@ -172,7 +173,7 @@ impl Writer {
             result => result,
         };
         let mut has_failed = false;
-        let result = Deadline::after(Duration::MAX).repeat(operation, may_pass, |error| {
+        let result = Deadline::after(timeout).repeat(operation, may_pass, |error| {
             has_failed = true;
             *activity.trouble.locked() = Some(error);
         });
@@ -198,23 +199,34 @@ impl Writer {
     }
 
     pub fn append(&self, cuts: &[Cut]) -> Result<()> {
-        self.append_frames(cuts.iter().flat_map(encode_cut), || self.count_progress())
+        self.append_within(cuts, FOREVER)
+    }
+
+    /// For a start, which must not wait out a long outage.
+    pub fn append_within(&self, cuts: &[Cut], timeout: Duration) -> Result<()> {
+        self.append_frames(cuts.iter().flat_map(encode_cut), timeout, || self.count_progress())
     }
 
     /// Appends a cut that stores nothing new. It is no progress, so a response or a stop that is stuck still times out.
     pub fn repeat_marks(&self, cut: &Cut) -> Result<()> {
-        self.append_frames(encode_cut(cut), || {})
+        self.append_frames(encode_cut(cut), FOREVER, || {})
     }
 
-    fn append_frames(&self, frames: impl Iterator<Item = Vec<u8>>, on_append: impl Fn()) -> Result<()> {
+    fn append_frames(
+        &self,
+        frames: impl Iterator<Item = Vec<u8>>,
+        timeout: Duration,
+        on_append: impl Fn(),
+    ) -> Result<()> {
         let mut position = self.position.locked();
         let mut frames = frames.peekable();
         while let Some(mut body) = frames.next() {
             while let Some(frame) = frames.next_if(|frame| body.len() + frame.len() <= PART_BYTES) {
                 body.extend(frame);
             }
-            let send =
-                |at: &Position| self.outlast_failures(|| append(&self.store, self.epoch.load(SeqCst), Some(at), &body));
+            let send = |at: &Position| {
+                self.outlast_failures(timeout, || append(&self.store, self.epoch.load(SeqCst), Some(at), &body))
+            };
             let mut appended = send(&position)?;
             if matches!(appended, Err(ProducerRejection::Expired { .. })) {
                 self.claim_again(&mut position)?;
@@ -298,7 +310,7 @@ impl Writer {
     pub fn put(&self, lease: &Lease, id: ChunkId, bytes: &[u8]) -> Result<()> {
         let is_stored = self.keep(lease, id);
         let attempt = || if is_stored { Ok(()) } else { self.put_once(id, bytes) };
-        self.outlast_failures(|| match attempt() {
+        self.outlast_failures(FOREVER, || match attempt() {
             Err(error) if is_full(&error) => Ok(Err(error)),
             result => result.map(Ok),
         })??;
@@ -382,7 +394,7 @@ impl Writer {
         drop(publication);
 
         // Without this copy, the loss of one object would cost every file that is older than the window.
-        self.append_frames(std::iter::once(bytes), || {})?;
+        self.append_frames(std::iter::once(bytes), FOREVER, || {})?;
         self.as_owner(|snapshots| snapshots.retain(Offset(manifest.oldest.offset)))?;
         Ok(())
     }

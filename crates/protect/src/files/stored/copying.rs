@@ -60,6 +60,8 @@ impl Copying {
         }
         let changes = last.catalog.changes().filter_map(|change| match change {
             Change::DeleteDatabase(..) | Change::WholeAt(_) | Change::WholeEntry(..) => None,
+            // The copies of the databases number their commits afresh.
+            Change::Provisional(_) | Change::Awaits(_) | Change::Undo(_) => None,
             Change::Lost(name, loss) => Some(Change::Lost(name, Loss { whole_ms: None, ..loss })),
             change => Some(change),
         });

@@ -1,5 +1,6 @@
 //! A directory's stored files, for the commands that work on its URL.
 
+mod commits;
 mod copying;
 mod existing_folders;
 mod listing;

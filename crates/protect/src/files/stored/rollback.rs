@@ -5,6 +5,7 @@ use crate::error::Error;
 use crate::files::catalog::{Change, Cut, ROLLBACK_ID_MAX};
 use crate::files::entry::Kind;
 use crate::files::name::Name;
+use crate::files::provisional::LastCommits;
 use crate::files::store::writer::Writer;
 use crate::files::system::{now_ms, random};
 use crate::tree::names;
@@ -85,6 +86,21 @@ impl Takeover {
         self.current.catalog.time_ms
     }
 
+    /// Whether the last files may follow commits that were never stored.
+    #[must_use]
+    pub fn awaits_commits(&self) -> bool {
+        !self.current.catalog.provisional.is_empty()
+    }
+
+    /// Records which files fit the fenced databases, so that undoing the rollback gives those.
+    pub fn follow_commits(&mut self, last: &LastCommits) -> Result<(), Error> {
+        if let Some(resolution) = self.current.catalog.resolve(last, now_ms()) {
+            self.writer.append(std::slice::from_ref(&resolution.cut))?;
+            self.current.catalog.apply(&resolution.cut);
+        }
+        Ok(())
+    }
+
     /// Notes the last time before the rollback has changed a database. A restore to any time inside it gives that state.
     pub fn set_undo_time(&mut self, time_ms: u64) {
         self.undo_ms = Some(time_ms);
@@ -124,7 +140,7 @@ impl Takeover {
         // A version that was torn or outdated then must not pass for a good one now.
         let has_later_version = |name| !past.catalog.entries.contains_key(name) && self.current.catalog.has(name);
         let marks = Vec::from_iter(past.catalog.marks());
-        changes.push(Change::DismissLosses);
+        changes.extend([Change::Confirm(0), Change::DismissLosses]);
         changes
             .extend(marks.iter().filter(|it| !matches!(it, Change::Pending(name) if has_later_version(name))).cloned());
         let cut = Cut::at(now_ms(), changes);

@@ -7,6 +7,7 @@ use crate::files::format::{Frame, Image, Manifest, check_decoding, encode_cut};
 use crate::files::local::folder::Record;
 use crate::files::local::index::Index;
 use crate::files::name::Name;
+use crate::files::provisional::Unsent;
 use bytes::{Buf as _, Bytes};
 use highwater_base::codec::DecodeError;
 
@@ -44,17 +45,17 @@ fn frames_of_version_1_are_read_unchanged() {
         for at in 0..length {
             assert_eq!(Frame::decode(&rest.slice(..at)), Ok(None));
             let mut damaged = rest[..length].to_vec();
-            damaged[at] ^= 2;
+            damaged[at] ^= 4;
             assert!(!matches!(Frame::decode(&damaged.into()), Ok(Some(_))), "{at}");
         }
         rest.advance(length);
     }
     assert!(rest.is_empty());
-    assert_eq!(Frame::decode(&[&GOLDEN[..8], &[3], &GOLDEN[9..]].concat().into()), Err(DecodeError::Version(3)));
+    assert_eq!(Frame::decode(&[&GOLDEN[..8], &[4], &GOLDEN[9..]].concat().into()), Err(DecodeError::Version(4)));
 }
 
 #[test]
-fn frames_of_version_2_are_read_and_written_unchanged() {
+fn frames_of_version_2_are_read_unchanged() {
     let golden = include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/catalog-2.bin"));
     let compressed = entry(Content::Chunks([Chunk { id: [9; 16], hash: [7; 16], bytes: 300 }].into()));
     let changes = vec![
@@ -67,8 +68,25 @@ fn frames_of_version_2_are_read_and_written_unchanged() {
         Change::WholeEntry(name("n"), None),
     ];
     let frame = Frame::Part { number: 0, is_last: true, cut: Cut { since_ms: 1, time_ms: 2, stored_ms: 3, changes } };
+    assert_eq!(Frame::decode(&Bytes::from_static(golden)), Ok(Some((frame, golden.len()))));
+}
+
+#[test]
+fn frames_of_version_3_are_read_and_written_unchanged() {
+    let golden = include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/catalog-3.bin"));
+    let changes = vec![
+        Change::Confirm(4),
+        Change::Provisional(5),
+        Change::Awaits(Unsent { database: name("d"), stored: 6, needed: 7 }),
+        Change::Undo(Box::new(Change::Remove(name("n")))),
+    ];
+    let frame = Frame::Part { number: 0, is_last: true, cut: Cut { since_ms: 1, time_ms: 2, stored_ms: 3, changes } };
     assert_eq!(frame.encode(), golden);
     assert_eq!(Frame::decode(&Bytes::from_static(golden)), Ok(Some((frame, golden.len()))));
+
+    let nested = Change::Undo(Box::new(Change::Undo(Box::new(Change::DismissLosses))));
+    let frame = Frame::Part { number: 0, is_last: true, cut: Cut::at(1, vec![nested]) };
+    assert_eq!(Frame::decode(&frame.encode().into()), Err(DecodeError::Invalid("change")));
 }
 
 #[test]

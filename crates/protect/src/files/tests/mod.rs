@@ -37,6 +37,10 @@ fn finds_the_removal_of_each_invariant_of_a_cut() {
         (Bug::FilesHidePending, Violation::RowWithoutFile),
         (Bug::FilesCutForLogs, Violation::WaitForLog),
         (Bug::FilesRecordWipe, Violation::Wiped),
+        (Bug::FilesKeepProvisional, Violation::FileWithoutCommit),
+        (Bug::FilesConfirmProvisional, Violation::LostWrite),
+        (Bug::FilesIgnoreLaterCommits, Violation::FileWithoutCommit),
+        (Bug::FilesEndMarkEarly, Violation::FalseVerdict),
         (Bug::FilesSkipPin, Violation::TornFile),
         (Bug::FilesCutOnce, Violation::NeverExisted),
     ];

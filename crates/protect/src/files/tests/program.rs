@@ -13,6 +13,10 @@ pub(super) const NAMED_LOG: &str = "app.log";
 /// The program keeps this file open, and only appends text.
 pub(super) const TEXT_LOG: &str = "access.log";
 
+/// The program overwrites this file and commits a count in turn, so each step depends on the one before it.
+pub(super) const CURSOR: &str = "cursor";
+pub(super) const DATABASE: &str = "app.db";
+
 pub(super) fn name(text: impl AsRef<str>) -> Name {
     Name::parse(text.as_ref().as_bytes()).expect("a valid name")
 }
@@ -48,20 +52,23 @@ pub(super) enum Step {
     SetReadable(Name, bool),
     AddRow(Name),
     DeleteRow(Name),
+    /// Commits the version of [`CURSOR`] as the count, or gives that file the next version if the count has it already.
+    MoveCursor,
     CreateDatabase(Name),
     DeleteDatabase(Name),
     Respond(Promise),
 }
 
 /// Each worker serves one request at a time.
-pub(super) const WORKERS: usize = 8;
+pub(super) const WORKERS: usize = 9;
 
 pub(super) fn install() -> Vec<Step> {
-    let files = ["settings", "linked", "key", NAMED_LOG, "pack-0"].map(|it| Step::Write(name(it), 0, SMALL_BYTES));
+    let files =
+        ["settings", "linked", "key", NAMED_LOG, "pack-0", CURSOR].map(|it| Step::Write(name(it), 0, SMALL_BYTES));
     let others = [
         Step::Append(name(TEXT_LOG), b"\n"),
         Step::Link(name("linked"), name("link")),
-        Step::CreateDatabase(name("app.db")),
+        Step::CreateDatabase(name(DATABASE)),
     ];
     let promises = ["settings", "key"].map(|it| Step::Respond(Promise::Version(name(it), 0)));
     files.into_iter().chain(others).chain(promises).collect()
@@ -89,6 +96,7 @@ pub(super) fn request(worker: usize, number: u64, choice: u64) -> Vec<Step> {
         (5, 0) => [update("large-store", 4, number), vec![confirm_if_protected("large-store", number)]].concat(),
         (5, _) => [update("store", 2, number), vec![confirm_if_protected("store", number)]].concat(),
         (6, size) => compact(number, if size == 0 { LARGE_BYTES } else { PAGE_BYTES }),
+        (7, _) => vec![Step::MoveCursor, Step::Respond(Promise::Commit)],
         // Like `git gc`. The next one waits until this pack is stored.
         _ => vec![write(&format!("pack-{number}"), LARGE_BYTES), Step::Unlink(name(format!("pack-{}", number - 1)))],
     }
@@ -117,10 +125,11 @@ fn compact(number: u64, bytes: usize) -> Vec<Step> {
 
 /// One turn of a task that never pauses.
 pub(super) fn busy(task: u64, version: u64) -> Vec<Step> {
-    match task % 4 {
+    match task % 5 {
         0 => update("index", 2, version),
         1 => update("large-index", 4, version),
         2 => vec![Step::Append(name("journal"), b"\0")],
+        3 => vec![Step::MoveCursor],
         _ => ["first", "second"].map(|file| Step::Write(name(file), version, SMALL_BYTES)).into(),
     }
 }

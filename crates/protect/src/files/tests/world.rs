@@ -5,11 +5,14 @@ mod host;
 mod oracle;
 mod start;
 
-use super::program::{self, LARGE_BYTES, NAMED_LOG, Promise, SMALL_BYTES, Step, TEXT_LOG, WORKERS, name};
+use super::program::{
+    self, CURSOR, DATABASE, LARGE_BYTES, NAMED_LOG, Promise, SMALL_BYTES, Step, TEXT_LOG, WORKERS, name,
+};
 use crate::files::catalog::{Catalog, Change};
 use crate::files::cut::{Cutter, Host as _, Inbox, Known, Touch, run_jobs};
 use crate::files::entry::{Attributes, Hash, Kind, Stamp, Stat};
 use crate::files::name::Name;
+use crate::files::provisional::are_stored;
 use highwater_base::Random as _;
 use highwater_base::random::SplitMix;
 use host::Pin;
@@ -19,6 +22,7 @@ use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 use std::rc::Rc;
+use std::sync::Arc;
 
 const CUTS: usize = 40;
 /// Of each worker. The program runs during every scan, so with frequent overflows its tree would grow exponentially.
@@ -33,6 +37,7 @@ const BRIEF_FILES: u64 = 140;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Violation {
     RowWithoutFile,
+    FileWithoutCommit,
     LostWrite,
     LostDeletion,
     NoPack,
@@ -53,6 +58,14 @@ struct Inode {
     bytes: Option<Rc<RefCell<Vec<u8>>>>,
     changed_ms: u64,
     is_unreadable: bool,
+}
+
+#[derive(Default)]
+struct Commit {
+    /// The files that its rows name.
+    files: BTreeSet<Name>,
+    count: u64,
+    time_ms: u64,
 }
 
 struct Response {
@@ -97,8 +110,9 @@ struct World {
     workers: [(u64, VecDeque<Step>); WORKERS],
     databases: BTreeSet<Name>,
     departed: Vec<Name>,
-    /// The files that the rows name, after each commit.
-    commits: Vec<BTreeSet<Name>>,
+    commits: Vec<Commit>,
+    /// The version of that file.
+    cursor: u64,
     ceiling: usize,
     sent: usize,
     stored: Catalog,
@@ -135,7 +149,8 @@ impl World {
             workers: Default::default(),
             databases: BTreeSet::new(),
             departed: Vec::new(),
-            commits: vec![BTreeSet::new()],
+            commits: vec![Commit::default()],
+            cursor: 0,
             ceiling: 0,
             sent: 0,
             stored: Catalog::default(),
@@ -194,8 +209,20 @@ impl World {
         self.change(path).bytes.get_or_insert_default().borrow_mut()
     }
 
+    fn commit(&mut self, commit: Commit) {
+        self.now_ms = commit.time_ms;
+        self.commits.push(commit);
+    }
+
+    /// Whether the gate has no file left to wait for.
+    fn passes(&self, ticket: u64) -> bool {
+        let is_stored = |(_, commits): &(u64, Arc<[_]>)| are_stored(commits, |_| Some(self.sent as u64));
+        self.inbox.covers(ticket) && self.inbox.provisional_cuts(ticket).is_none_or(|it| it.iter().any(is_stored))
+    }
+
     fn perform(&mut self, step: Step) {
-        let rows = &self.commits[self.commits.len() - 1];
+        let Commit { files: rows, count, .. } = &self.commits[self.commits.len() - 1];
+        let (count, time_ms) = (*count, self.now_ms + 1);
         match step {
             Step::MakeFolder(path) => _ = self.change(&path),
             Step::Write(path, version, bytes) => {
@@ -222,8 +249,15 @@ impl World {
                 self.paths.remove(&path);
             }
             Step::SetReadable(path, is_readable) => self.change(&path).is_unreadable = !is_readable,
-            Step::AddRow(file) => self.commits.push(rows | &[file].into()),
-            Step::DeleteRow(file) => self.commits.push(rows - &[file].into()),
+            Step::AddRow(file) => self.commit(Commit { files: rows | &[file].into(), count, time_ms }),
+            Step::DeleteRow(file) => self.commit(Commit { files: rows - &[file].into(), count, time_ms }),
+            Step::MoveCursor if count < self.cursor => {
+                self.commit(Commit { files: rows.clone(), count: self.cursor, time_ms });
+            }
+            Step::MoveCursor => {
+                self.cursor += 1;
+                self.perform(Step::Write(name(CURSOR), self.cursor, SMALL_BYTES));
+            }
             Step::CreateDatabase(file) => {
                 self.databases.insert(file);
                 self.inbox.events.has_new_members = true;
@@ -293,8 +327,9 @@ impl World {
                 response.promise = Promise::Commit;
             }
         }
-        let released =
-            Vec::from_iter(self.held.extract_if(.., |it| self.inbox.covers(it.ticket) && it.commit <= self.sent));
+        let mut held = std::mem::take(&mut self.held);
+        let released = Vec::from_iter(held.extract_if(.., |it| self.passes(it.ticket) && it.commit <= self.sent));
+        self.held = held;
         if !released.is_empty() {
             self.confirmed.extend(
                 released
@@ -364,14 +399,14 @@ pub(super) fn simulate(seed: u64) -> Result<u64, BTreeSet<Violation>> {
     world.now_ms += 600_000;
     world.advance();
     let mut steps = Vec::from_iter(tree.keys().rev().cloned().map(Step::Unlink));
-    steps.insert(world.random.below(steps.len() as u64) as usize, Step::DeleteDatabase(name("app.db")));
+    steps.insert(world.random.below(steps.len() as u64) as usize, Step::DeleteDatabase(name(DATABASE)));
     for steps in steps.chunks(5) {
         steps.iter().for_each(|step| cutter.host.perform(step.clone()));
         run(&mut cutter, 2);
     }
     let world = &mut cutter.host;
     world.require(
-        world.stored_tree() == tree && !world.stored.deleted_databases.contains_key(&name("app.db")),
+        world.stored_tree() == tree && !world.stored.deleted_databases.contains_key(&name(DATABASE)),
         Violation::Wiped,
     );
     if world.violations.is_empty() { Ok(world.points) } else { Err(world.violations.clone()) }

@@ -13,6 +13,7 @@ mod mistakes;
 mod older_disks;
 mod patterns;
 mod pending;
+mod provisional;
 mod restore_targets;
 mod roots;
 mod running;

@@ -163,8 +163,12 @@ fn a_stop_keeps_a_mark_until_its_last_commits_are_sent() {
     signal(&gated.capture.process, Signal::CONT);
     let record = || serde_json::from_str::<serde_json::Value>(&read(&place, "data/.highwater/files.json")?).ok();
     wait_for("the last cut", || record()?["closed_ms"].as_u64());
-    assert_eq!(place.run("db restore URL early/").status, 6);
+    assert_eq!(place.run("db status URL --json").json()["files"]["pending"], serde_json::json!(["index"]));
+    // The file was first seen with that commit, so the state before both is whole.
+    place.run("db restore URL early/").fails(0, &["never stored", "index"]);
+    assert!(!place.path("early/index").exists());
     place.link.holds_uploads.store(false, SeqCst);
     gated.capture.ends(0, "all changes are stored");
     place.run("db restore URL late/").ok();
+    assert!(place.path("late/index").exists());
 }

@@ -6,9 +6,11 @@ use crate::files::catalog::{Catalog, Cut};
 use crate::files::cut::{Host, Inbox, Lag, Note, Pending, Piece, Reader};
 use crate::files::entry::{Chunk, Content, Hash, Pinned, Stat};
 use crate::files::name::Name;
+use crate::files::provisional::Unsent;
 use crate::files::summary::Summary;
-use crate::files::tests::program::{NAMED_LOG, PAGE_BYTES, WORKERS, brief_file};
+use crate::files::tests::program::{DATABASE, NAMED_LOG, PAGE_BYTES, WORKERS, brief_file, name};
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::ops::Range;
 use std::rc::Rc;
@@ -151,10 +153,26 @@ impl Host for World {
         self.sent >= *commit
     }
 
-    fn has_later_commit(&mut self, commit: &usize) -> bool {
+    fn unsent(&self, commit: &usize) -> Vec<Unsent> {
+        let (stored, needed) = (self.sent as u64, *commit as u64);
+        Vec::from_iter((stored < needed).then(|| Unsent { database: name(DATABASE), stored, needed }))
+    }
+
+    fn note_if_later(&mut self, commit: &usize) -> Option<Note<usize>> {
         self.require(!self.is_suspended, Violation::LeftStopped);
         self.advance();
-        self.commits.len() - 1 > *commit
+        let (databases, commits) = (self.databases.clone(), self.commits.len() - 1);
+        (commits > *commit).then(|| Note {
+            databases,
+            departed: Vec::new(),
+            commits,
+            is_complete: true,
+            is_failing: false,
+        })
+    }
+
+    fn last_commits(&self, _: BTreeSet<&Name>) -> BTreeMap<Name, u64> {
+        [(name(DATABASE), self.sent as u64)].into()
     }
 
     fn stat(&mut self, path: &Name) -> io::Result<Option<Stat>> {

@@ -8,7 +8,9 @@ use crate::files::catalog::Catalog;
 use crate::files::cut::{Host as _, Lag};
 use crate::files::entry::Content;
 use crate::files::name::Name;
-use crate::files::tests::program::Promise;
+use crate::files::provisional::LastCommits;
+use crate::files::tests::program::{CURSOR, DATABASE, Promise, name};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -69,11 +71,11 @@ impl World {
             self.stored.torn.contains(path) || self.history.paths[path].iter().any(|(_, state)| state == stored)
         };
         self.require(self.stored_tree().iter().all(existed), Violation::TornFile);
-        let whole = self.stored.last_whole_state().unwrap_or_else(|| self.stored.clone());
-        self.require(
-            whole.pending.is_empty() && whole.torn.is_empty() && self.has_existed(&whole),
-            Violation::NeverExisted,
-        );
+        let has_whole_state = |catalog: &Catalog| {
+            let whole = catalog.last_whole_state().unwrap_or_else(|| catalog.clone());
+            whole.pending.is_empty() && whole.torn.is_empty() && self.has_existed(&whole)
+        };
+        self.require(has_whole_state(&self.stored) && has_whole_state(&self.readable()), Violation::NeverExisted);
     }
 
     fn has_existed(&self, catalog: &Catalog) -> bool {
@@ -106,44 +108,56 @@ impl World {
         }
     }
 
+    /// The files that a reader pairs with the stream's last commit.
+    fn readable(&self) -> Cow<'_, Catalog> {
+        let mut last = LastCommits::default();
+        last.add(DATABASE, self.sent as u64, Some(self.commits[self.sent].time_ms));
+        let mut catalog = Cow::Borrowed(&self.stored);
+        if let Some(resolution) = self.stored.resolve(&last, self.now_ms) {
+            catalog.to_mut().apply(&resolution.cut);
+        }
+        catalog
+    }
+
     /// Restores the store as it is.
     pub(super) fn check_crash_point(&mut self) {
         self.points += 1;
         if self.is_wiping {
             return;
         }
-        self.require(!self.is_protected || self.stored.pending.is_empty(), Violation::FalseVerdict);
-        let whole = self.stored.last_whole_state();
-        let has_files = self.commits[self.sent]
-            .iter()
-            .all(|it| self.version(&self.stored, it).is_some() || self.stored.pending.contains(it));
-        self.require(has_files, Violation::RowWithoutFile);
-        let has_pack = self.stored.entries.keys().any(|it| it.bytes().starts_with(b"pack-"));
-        self.require(has_pack || self.stored.cuts == 1, Violation::NoPack);
-        for promise in self.confirmed.clone() {
-            match promise {
+        let (stored, commit) = (self.readable(), &self.commits[self.sent]);
+        let (whole, is_whole) = (stored.last_whole_state(), stored.pending.is_empty());
+        let has_files =
+            commit.files.iter().all(|it| self.version(&stored, it).is_some() || stored.pending.contains(it));
+        let has_pack = stored.entries.keys().any(|it| it.bytes().starts_with(b"pack-"));
+        let cursor = self.version(&stored, &name(CURSOR)).unwrap_or(0);
+        let mut checks = vec![
+            (!self.is_protected || is_whole, Violation::FalseVerdict),
+            (has_files && (cursor >= commit.count || !is_whole), Violation::RowWithoutFile),
+            (cursor <= commit.count + 1 || !is_whole, Violation::FileWithoutCommit),
+            (has_pack || self.stored.cuts == 1, Violation::NoPack),
+        ];
+        checks.extend(self.confirmed.iter().filter_map(|promise| {
+            Some(match promise {
                 Promise::Version(file, version) => {
-                    self.require(self.version(&self.stored, &file) >= Some(version), Violation::LostWrite)
+                    (self.version(&stored, file) >= Some(*version), Violation::LostWrite)
                 }
                 Promise::Starts(file, start) => {
-                    let stored = self.stored.entries.get(&file).map(|entry| &entry.content);
-                    self.require(
-                        matches!(stored, Some(Content::Inline(bytes)) if bytes.starts_with(start)),
-                        Violation::LostWrite,
-                    );
+                    let content = stored.entries.get(file).map(|entry| &entry.content);
+                    (matches!(content, Some(Content::Inline(bytes)) if bytes.starts_with(start)), Violation::LostWrite)
                 }
-                Promise::Deleted(file) => {
-                    self.require(!self.stored.has(&file) || !self.stored.pending.is_empty(), Violation::LostDeletion);
-                }
+                Promise::Deleted(file) => (!stored.has(file) || !is_whole, Violation::LostDeletion),
                 Promise::DatabaseDeleted(file) => {
-                    self.require(self.stored.deleted_databases.contains_key(&file), Violation::LostDeletion);
+                    (stored.deleted_databases.contains_key(file), Violation::LostDeletion)
                 }
                 Promise::WholeVersion(file, version) => {
-                    let stored = self.version(whole.as_ref().unwrap_or(&self.stored), &file);
-                    self.require(stored >= Some(version), Violation::LostWrite);
+                    (self.version(whole.as_ref().unwrap_or(&stored), file) >= Some(*version), Violation::LostWrite)
                 }
-                Promise::Commit => {}
-            }
+                Promise::Commit => return None,
+            })
+        }));
+        for (holds, violation) in checks {
+            self.require(holds, violation);
         }
     }
 }

@@ -1,0 +1,170 @@
+//! A program moves the lines of a file into a database, and its machine is lost before that commit is stored.
+
+use super::busy::await_protection;
+use super::disks::reboot;
+use super::{read, write};
+use crate::capture::directories::confirm;
+use crate::capture::gate::{Gated, assert_silent, line, respond};
+use crate::capture::place::{Kind, Place};
+use crate::capture::site::{CREATE, ROWS, insert};
+use crate::content::{stock, stock_write};
+use crate::fixture::{copy_folder, wait_for};
+use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
+
+const BEFORE: (&str, &str) = ("1", "2");
+const AFTER: (&str, &str) = ("1,2", "none");
+
+/// The file `inbox` has a confirmed line, and the commits of `app.db` no longer reach the store.
+fn confirm_a_line(kind: Kind) -> (Place, Gated) {
+    let place = Place::new(kind);
+    write(&place, "data/inbox", "");
+    stock_write(&place.path("data/other.db"), CREATE);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/");
+    await_protection(&place);
+    write(&place, "data/inbox", "2");
+    confirm(&gated);
+    place.link.refuses_commits.store(true, SeqCst);
+    (place, gated)
+}
+
+/// Returns once the store has the overwritten file.
+fn import(place: &Place) {
+    stock_write(&place.path("data/app.db"), &insert(2));
+    write(place, "data/inbox", "none");
+    wait_for("the cut", || {
+        let page = place.run("ls URL --json").json();
+        page["paths"].as_array()?.iter().any(|it| it["path"] == "inbox" && it["bytes"] == 4).then_some(())
+    });
+}
+
+fn kill(place: &Place, gated: Gated) {
+    drop(gated);
+    place.link.refuses_commits.store(false, SeqCst);
+}
+
+fn killed_during_an_import(kind: Kind) -> Place {
+    let (place, gated) = confirm_a_line(kind);
+    import(&place);
+    kill(&place, gated);
+    place
+}
+
+#[track_caller]
+fn assert_state(place: &Place, root: &str, (rows, inbox): (&str, &str)) {
+    let found = stock(&place.path(root).join("app.db"), ROWS);
+    assert_eq!((found.trim(), read(place, &format!("{root}/inbox")).as_deref()), (rows, Some(inbox)));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_restore_and_a_new_machine_keep_the_line() {
+    for kind in [Kind::S3, Kind::Server] {
+        let place = killed_during_an_import(kind);
+        let restore = place.run("db restore URL copy/");
+        assert_state(&place, "copy", BEFORE);
+        place.follow(restore.fails(0, &["app.db", "inbox"]), "--only").ok();
+        assert_eq!(read(&place, "later/inbox").unwrap(), "none");
+
+        // Its commit gets the number of the lost one.
+        let start = place.sql("URL new/", "new/app.db", &insert(3));
+        assert_state(&place, "new", ("1,3", "2"));
+        place.run("db restore URL again/").ok();
+        assert_state(&place, "again", ("1,3", "2"));
+        let advice = start.fails(0, &["app.db", "inbox"]);
+        let time = advice.split("--at ").nth(1).and_then(|rest| rest.split('`').next()).unwrap();
+        place.run(&format!("db rollback URL --at {time} --yes")).ok();
+        place.run("db restore URL then/").ok();
+        assert_state(&place, "then", BEFORE);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_move_and_a_backup_keep_the_line() {
+    let place = killed_during_an_import(Kind::Server);
+    place.run(&format!("backup {} backup", place.server_url)).ok();
+    place.run("restore backup --database apps/app --to copy/").ok();
+    assert_state(&place, "copy", BEFORE);
+    place.run("restore backup --database apps/app --into apps/app-3").ok();
+    place.run("db move URL URL-2 --yes").ok();
+    for copy in ["2", "3"] {
+        place.run(&format!("db restore URL-{copy} {copy}/")).ok();
+        assert_state(&place, copy, BEFORE);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn undoing_a_rollback_keeps_the_line() {
+    let place = killed_during_an_import(Kind::S3);
+    let versions = place.run("db history URL --json").json();
+    let time = versions["files"]["changes"][0]["time"].as_str().unwrap();
+    let rollback = place.run(&format!("db rollback URL --at {time} --yes")).ok();
+    place
+        .run(&format!("{} --yes", rollback.split("`highwater ").nth(1).unwrap().trim_end().trim_end_matches('`')))
+        .ok();
+    place.run("db restore URL copy/").ok();
+    assert_state(&place, "copy", BEFORE);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_disk_that_has_the_commit_keeps_its_file() {
+    for is_rebooted in [false, true] {
+        let place = killed_during_an_import(Kind::S3);
+        if is_rebooted {
+            reboot(&place);
+        }
+        assert!(!place.run("protect URL data/ -- true").fails(0, &[]).contains("never stored"));
+        assert_state(&place, "data", AFTER);
+        place.run("db restore URL copy/").ok();
+        assert_state(&place, "copy", AFTER);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_disk_that_has_lost_the_commit_gets_the_line_back() {
+    let (place, gated) = confirm_a_line(Kind::S3);
+    fs::create_dir(place.path("synced")).unwrap();
+    fs::copy(place.path("data/app.db"), place.path("synced/app.db")).unwrap();
+    copy_folder(&place.path("data/app.db-capture"), &place.path("synced/app.db-capture"));
+    import(&place);
+    kill(&place, gated);
+    fs::copy(place.path("synced/app.db"), place.path("data/app.db")).unwrap();
+    fs::remove_dir_all(place.path("data/app.db-capture")).unwrap();
+    copy_folder(&place.path("synced/app.db-capture"), &place.path("data/app.db-capture"));
+    reboot(&place);
+    place.run("protect URL data/ -- true").fails(0, &["never stored", "inbox"]);
+    assert_state(&place, "data", BEFORE);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_commit_of_another_database_keeps_the_file_and_names_the_state_before() {
+    let (place, gated) = confirm_a_line(Kind::S3);
+    import(&place);
+    stock_write(&place.path("data/other.db"), &insert(2));
+    wait_for("the commit", || (place.restored("URL/other.db") == "1,2").then_some(()));
+    kill(&place, gated);
+    let restore = place.run("db restore URL copy/");
+    assert_state(&place, "copy", ("1", "none"));
+    place.follow(restore.fails(0, &["warning", "app.db", "inbox"]), "earlier/").ok();
+    assert_state(&place, "earlier", BEFORE);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_commit_that_is_stored_late_keeps_its_file() {
+    let (place, gated) = confirm_a_line(Kind::S3);
+    import(&place);
+    let client = respond(&gated);
+    assert_silent(&client);
+    place.link.refuses_commits.store(false, SeqCst);
+    assert_eq!(line(&client).unwrap(), "saved\n");
+    kill(&place, gated);
+    assert!(!place.run("db restore URL copy/").fails(0, &[]).contains("never stored"));
+    assert_state(&place, "copy", AFTER);
+}

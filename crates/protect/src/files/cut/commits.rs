@@ -1,0 +1,129 @@
+//! Ties a cut to the commits that precede it, and that are sent after it (invariant 14).
+
+use super::host::Host;
+use super::state::Cutter;
+use crate::files::catalog::Change;
+use crate::files::name::Name;
+use crate::files::provisional::{Unsent, are_stored};
+use highwater_base::planted::{Bug, active};
+use std::collections::BTreeSet;
+
+/// The changes of a cut.
+#[derive(Default)]
+pub(super) struct Changes {
+    /// These belong to an earlier state whose commits are stored, such as deletions. No reader undoes them.
+    pub settled: Vec<Change>,
+    pub latest: Vec<Change>,
+}
+
+impl<H: Host> Cutter<H> {
+    /// How many of the catalog's last cuts a reader could still undo.
+    fn count_provisional(&self) -> usize {
+        self.count_provisional_if(None)
+    }
+
+    /// The same, if each database that has left had this last commit.
+    fn count_provisional_if(&self, of_departed: Option<u64>) -> usize {
+        let last = self.host.last_commits(self.catalog.awaited_databases());
+        let cuts = self.catalog.provisional.iter().rev();
+        cuts.take_while(|cut| !are_stored(&cut.commits, |name| last.get(name).copied().or(of_departed))).count()
+    }
+
+    /// Spares the responses a look at commits that are stored by now.
+    pub fn note_stored_commits(&mut self) {
+        if !self.catalog.provisional.is_empty() {
+            let count = self.count_provisional();
+            self.host.inbox(|inbox| inbox.keep_provisional(count));
+        }
+    }
+
+    /// Has the next cut record that no cut is provisional, if that is so. A later loss of commits then costs no file.
+    pub fn confirm_all(&mut self) {
+        if !self.catalog.provisional.is_empty() && self.count_provisional() == 0 {
+            self.add_change(Change::Confirm(0));
+        }
+    }
+
+    /// The number of the last cut that no reader can undo.
+    fn last_confirmed(&self) -> u64 {
+        self.provisional_total.saturating_sub(self.count_provisional() as u64)
+    }
+
+    /// Whether a mark or a deletion has waited for commits that are stored by now.
+    pub(super) fn has_confirmed_uploads(&self) -> bool {
+        self.pending.first_awaited_cut().is_some_and(|number| number <= self.last_confirmed())
+    }
+
+    /// An upload counts once no reader can undo its cut. Returns the paths whose marks end for that reason.
+    pub(super) fn confirm_uploads(&mut self, is_provisional: bool) -> BTreeSet<Name> {
+        let ending = std::mem::take(&mut self.pending.ending);
+        let passes = ending.into_iter().filter(|(name, _)| self.catalog.pending.contains(name)).map(|(_, pass)| pass);
+        self.pending.ended.extend(passes.min().map(|pass| (self.provisional_total + 1, pass)));
+        let confirmed = if is_provisional { self.last_confirmed() } else { u64::MAX };
+        self.pending.ended.retain(|number, _| *number > confirmed);
+        // A stop holds a mark of its own until its last commits are sent.
+        let due = self.pending.unconfirmed.extract_if(.., |_, number| *number <= confirmed || self.is_closing);
+        let mut due = BTreeSet::from_iter(due.map(|(name, _)| name));
+        self.draft.marked.extend(due.iter().cloned());
+        due.retain(|name| self.is_stored(name) && self.catalog.entries.contains_key(name));
+        due
+    }
+
+    /// Invariant 8: while a reader may undo an upload, the verdict stays "not protected", and a new machine waits.
+    pub(super) fn hold_mark(&mut self, name: &Name, may_be_undone: bool) {
+        if !self.is_stored(name) {
+            self.pending.unconfirmed.remove(name);
+        } else if may_be_undone && !self.is_closing && !active(Bug::FilesEndMarkEarly) {
+            self.pending.unconfirmed.entry(name.clone()).or_insert(self.provisional_total + 1);
+        }
+    }
+
+    /// Whether the catalog has the path as it is, with the next cut at the latest.
+    fn is_stored(&self, name: &Name) -> bool {
+        !self.pending.has_own_cause(name)
+            && self.known.paths().contains_key(name)
+            && !self.draft.flaws.contains_key(name)
+    }
+
+    /// Whether the last cut waits for a commit that will not come, as of a database that has left.
+    fn awaits_in_vain(&self, unsent: &[Unsent]) -> bool {
+        let is_coming = |old: &Unsent| unsent.iter().any(|it| it.database == old.database && it.needed >= old.needed);
+        let Some(cut) = self.catalog.provisional.back() else { return false };
+        let others = Vec::from_iter(cut.commits.iter().filter(|it| !is_coming(it)).cloned());
+        let last = self.host.last_commits(others.iter().map(|it| &it.database).collect());
+        !are_stored(&others, |name| last.get(name).copied())
+    }
+
+    /// Puts the changes in order, and adds what the cut waits for. Without a change, there is no cut.
+    pub(super) fn tie(&mut self, Changes { mut settled, latest }: Changes, unsent: &[Unsent]) -> Vec<Change> {
+        let mut awaited = self.pending.unconfirmed.values().chain(self.pending.ended.keys());
+        let is_awaited = awaited.any(|number| *number > self.provisional_total);
+        let has_news = !latest.is_empty() || is_awaited || self.awaits_in_vain(unsent);
+        if settled.is_empty() && !has_news {
+            return Vec::new();
+        }
+        // A deletion does not wait for a database that has left, and must not outlast the cuts before it.
+        let count = if unsent.is_empty() { 0 } else { self.count_provisional_if(Some(u64::MAX)) };
+        settled.retain(|change| !matches!(change, Change::Confirm(_)));
+        let confirmation = (count < self.catalog.provisional.len()).then_some(Change::Confirm(count as u32));
+        let mut changes = Vec::from_iter(confirmation.into_iter().chain(settled));
+        if !unsent.is_empty() && has_news {
+            // Commits were sent without a cut up to this time, which can be later than the start of this one.
+            changes.push(Change::Provisional(self.host.inbox(|inbox| inbox.equal_ms)));
+            changes.extend(unsent.iter().cloned().map(Change::Awaits));
+        }
+        changes.extend(latest);
+        changes
+    }
+
+    /// Follows the append of a cut, and precedes any response that it covers.
+    pub(super) fn await_commits(&mut self, is_provisional: bool) {
+        let (cuts, first_pass) = (&self.catalog.provisional, self.draft.at.first_pass);
+        let (commits, count) = (cuts.back().filter(|_| is_provisional).map(|cut| &cut.commits), cuts.len());
+        self.provisional_total += u64::from(is_provisional);
+        self.host.inbox(|inbox| {
+            inbox.provisional.extend(commits.map(|commits| (first_pass, commits.as_slice().into())));
+            inbox.keep_provisional(count);
+        });
+    }
+}

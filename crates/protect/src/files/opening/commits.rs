@@ -1,0 +1,57 @@
+//! A start's part of invariant 14: the program gets no file that follows a commit which its database lacks.
+
+use super::Opening;
+use crate::error::Result;
+use crate::files::local::plan::Origin;
+use crate::files::provisional::LastCommits;
+use crate::files::system::now_ms;
+use crate::member::Database;
+use std::sync::Arc;
+
+impl Opening {
+    /// Follows the claims of the `databases`, after which no stream gets a commit of the last run. `read_streams` is
+    /// called only if one is missing.
+    pub fn follow_commits(
+        &mut self,
+        databases: &[Arc<Database>],
+        read_streams: impl FnOnce() -> Result<Option<LastCommits>>,
+    ) -> Result<()> {
+        let is_intact = matches!(self.origin, Origin::First | Origin::Own | Origin::Adopted);
+        let Some(replay) = self.replay.as_mut().filter(|_| !is_intact) else { return Ok(()) };
+        let members = || databases.iter().filter(|it| it.name.is_in_directory());
+        let mut excluded = replay.catalog.awaited_databases();
+        excluded.retain(|name| self.barrier.disk.ignores(name));
+        let resolve = |mut last: LastCommits| {
+            excluded.iter().for_each(|name| last.leave_out(&name.to_string()));
+            replay.catalog.resolve(&last, now_ms())
+        };
+        let mut here = LastCommits::default();
+        members().for_each(|it| here.add(&it.name.relative, it.capture.logged_commit(), None));
+        // This disk may have the missing commits, or others that depend on its own files.
+        if resolve(here).is_none() || members().any(|it| has_unsent_commits(it, self.origin)) {
+            return Ok(());
+        }
+        let Some(resolution) = read_streams()?.and_then(resolve) else { return Ok(()) };
+        // Before the program runs, whose commits will get the same numbers.
+        let writer = self.barrier.writer.get().expect("the catalog is claimed");
+        writer.append_within(std::slice::from_ref(&resolution.cut), self.options.timeout)?;
+        replay.forget_end();
+        replay.catch_up()?;
+        resolution.report(&self.url);
+        if resolution.is_undone
+            && let Origin::Crashed { until_ms } = self.origin
+        {
+            // The disk has lost those commits too, so its later files go back as well.
+            self.origin = Origin::Torn { until_ms };
+        }
+        let replay = self.replay.take().expect("it was just read");
+        self.set_replay(replay);
+        Ok(())
+    }
+}
+
+/// `true` if in doubt. A file that the start has kept may not have been compared with its mirror yet.
+fn has_unsent_commits(Database { capture, .. }: &Database, origin: Origin) -> bool {
+    let is_compared = !origin.wrote_last() || capture.await_logged(capture.ticket_without_response());
+    !is_compared || capture.logged_commit() > capture.acknowledged_commit()
+}

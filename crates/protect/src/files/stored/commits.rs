@@ -1,0 +1,22 @@
+//! The commands' part of invariant 14: no result has a file that follows a commit which its database lacks.
+
+use super::Stored;
+use crate::files::name::Name;
+use crate::files::provisional::LastCommits;
+use crate::files::system::now_ms;
+
+impl Stored {
+    /// The databases whose last commits preceded these files, and may never have been stored.
+    #[must_use]
+    pub fn awaited_databases(&self) -> Vec<String> {
+        self.catalog.awaited_databases().into_iter().map(Name::to_string).collect()
+    }
+
+    /// Goes back to the files that fit these databases, and says what that leaves out. It writes nothing.
+    pub fn follow_commits(&mut self, last: &LastCommits) {
+        if let Some(resolution) = self.catalog.resolve(last, now_ms()) {
+            resolution.report(self.store.url());
+            self.catalog.apply(&resolution.cut);
+        }
+    }
+}

@@ -129,6 +129,10 @@ impl Cut {
         Self { since_ms: time_ms, time_ms, stored_ms: time_ms, changes }
     }
 
+    pub fn is_provisional(&self) -> bool {
+        self.changes.iter().any(|change| matches!(change, Change::Provisional(_)))
+    }
+
     pub fn chunk_ids(&self) -> impl Iterator<Item = ChunkId> {
         self.changes.iter().filter_map(Change::entry).flat_map(|entry| entry.content.chunks()).map(|chunk| chunk.id)
     }

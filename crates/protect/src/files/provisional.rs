@@ -106,9 +106,6 @@ impl Catalog {
                 | Change::Waits(name, _)
                 | Change::Torn(name)
                 | Change::Lost(name, _) => _ = names.insert(name),
-                Change::DeleteDatabase(name, _) if !self.deleted_databases.contains_key(name) => {
-                    undo.push(Change::ForgetDeletion(name.clone()));
-                }
                 _ => {}
             }
         }
@@ -167,12 +164,12 @@ impl Resolution {
         if self.is_undone {
             let example = quoted(self.files.first().map(Name::to_string).unwrap_or_default());
             log!(
-                "the last commits of {databases} were never stored, so the changes that followed them are left out too: \
+                "the last commits of {databases} were not stored in time, so the changes that followed them are left out too: \
                  {files}. `highwater db restore {url} later/ --only {example} {flags}` gives such a file"
             );
         } else {
             log!(
-                "warning: the last commits of {databases} were never stored, but others of that moment were. If the program \
+                "warning: the last commits of {databases} were not stored in time, but others of that moment were. If the program \
                  was moving data into that database, it may now be missing from these files too: {files}. \
                  `highwater db restore {url} earlier/ {flags}` gives the state before"
             );

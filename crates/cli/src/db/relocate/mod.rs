@@ -110,13 +110,13 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         let end = one.copy_ahead(scratch.path(), is_reserved);
         copied.insert(one.to.clone(), end.with_context(|| format!("{} was not moved; {STILL_OPEN}", one.from))?);
     }
+    let unmoved_files = |one: &Move<'_>| format!("the files of {} were not moved; {UNFINISHED}", one.from);
     if is_directory {
         // Closing the streams would not keep the old machine from creating further databases.
         claim(from)?;
         // First, so that the old machine sends no further commit that names a new file.
-        for (one, copying) in catalogs.iter().zip(copyings) {
-            one.finish_files(copying)
-                .with_context(|| format!("the files of {} were not moved; {UNFINISHED}", one.from))?;
+        for one in &catalogs {
+            one.close_files().with_context(|| unmoved_files(one))?;
         }
         moves = plan(from, to, &nodes)?;
     }
@@ -128,6 +128,9 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         if !arguments.json {
             println!("{} has moved to {}", one.from, one.to);
         }
+    }
+    for (one, copying) in catalogs.iter().zip(copyings).filter(|_| is_directory) {
+        copying.map(|copying| one.finish_files(copying)).transpose().with_context(|| unmoved_files(one))?;
     }
     if is_reserved {
         for url in copied.keys() {

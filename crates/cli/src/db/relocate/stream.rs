@@ -3,7 +3,6 @@
 use crate::db::capture::report;
 use crate::db::failure::failure;
 use crate::db::local::disk;
-use crate::db::names::stream_url;
 use crate::db::privacy::Privacy;
 use crate::db::{files, last_commits, whole};
 use crate::db::{list, rollback};
@@ -154,31 +153,19 @@ impl Move<'_> {
         files::open(&self.from, Some(self.nodes))?.begin_copy(&self.to).map(Some).map_err(failure)
     }
 
-    pub fn finish_files(&self, copying: Option<Copying>) -> Result<()> {
+    pub fn close_files(&self) -> Result<()> {
         let old = self.old_stream()?;
-        close(&old, &fetch_head(&old)?)?;
-        if let Some(copying) = copying {
-            let mut stored = files::open(&self.from, Some(self.nodes))?;
-            self.follow_commits(&mut stored)?;
-            copying.finish(&stored).map_err(failure)?;
-            eprintln!("{} moved to {}", counted(stored.contents().paths, "other path"), self.to);
-        }
-        Ok(())
+        close(&old, &fetch_head(&old)?)
     }
 
-    /// Closes the databases that the last files wait for, so that those which fit them can be chosen.
-    fn follow_commits(&self, stored: &mut Stored) -> Result<()> {
-        let awaited = stored.awaited_databases();
-        for name in awaited.iter().filter(|name| !stored.is_deleted(name)) {
-            let stream = open(&stream_url(&self.from, name), self.nodes)?;
-            match fetch_head(&stream) {
-                Err(error) if exit::is(&error, Status::NotFound) => {}
-                head => close(&stream, &head?)?,
-            }
-        }
-        if !awaited.is_empty() {
+    /// Follows the close of the databases, whose last commits decide which files count.
+    pub fn finish_files(&self, copying: Copying) -> Result<()> {
+        let mut stored = files::open(&self.from, Some(self.nodes))?;
+        if !stored.awaited_databases().is_empty() {
             stored.follow_commits(&last_commits::read(&self.from, Some(self.nodes))?);
         }
+        copying.finish(&stored).map_err(failure)?;
+        eprintln!("{} moved to {}", counted(stored.contents().paths, "other path"), self.to);
         Ok(())
     }
 

@@ -214,10 +214,7 @@ impl<H: Host> Cutter<H> {
         assert!(self.draft.pinned.is_empty(), "the chunks of a cut are stored before its entries");
         self.host.require_in_place()?;
         self.check_replication(note.is_complete.then_some(&needed), noted_pass);
-        // No state precedes the first cut.
-        let unsent = if self.catalog.cuts == 0 { Vec::new() } else { self.host.unsent(&needed) };
-        let changes = self.take_changes(!unsent.is_empty());
-        let changes = self.tie(changes, &unsent);
+        let changes = self.take_changes(&needed);
         self.incomplete_since = if note.is_complete { None } else { self.incomplete_since.or(Some(first_pass)) };
         let deletions = self.deletions.awaited(self.oldest_pending()).map(|seen| seen.first_pass);
         let covered_pass = deletions.chain(self.incomplete_since).map(|pass| pass - 1).fold(stored_pass, u64::min);
@@ -269,7 +266,7 @@ impl<H: Host> Cutter<H> {
         }
         self.host.append(&cut)?;
         self.catalog.apply(&cut);
-        self.await_commits(cut.changes.iter().any(|change| matches!(change, Change::Provisional(_))));
+        self.await_commits(cut.is_provisional());
         for change in cut.changes {
             let (name, is_file) = match change {
                 Change::Put(name, entry) => (name, entry.content.kind() == Kind::File),

@@ -10,8 +10,35 @@ use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 
 impl<H: Host> Cutter<H> {
-    pub(super) fn take_changes(&mut self, is_provisional: bool) -> Changes {
-        let Changes { settled, latest } = self.gather_changes(is_provisional);
+    /// `needed` are the commits that may precede them.
+    pub(super) fn take_changes(&mut self, needed: &H::Commits) -> Vec<Change> {
+        self.draft.entries.retain(|name, entry| self.catalog.entries.get(name) != Some(entry));
+        let displaced = self.take_displaced_databases();
+        // No state precedes the first cut, and a reader chooses its databases before it can undo a cut.
+        let is_final = self.catalog.cuts == 0 || !displaced.is_empty();
+        let unsent = if is_final { Vec::new() } else { self.host.unsent(needed) };
+        let changes = self.gather_changes(displaced, !unsent.is_empty());
+        let changes = self.postpone_times(changes);
+        self.tie(changes, &unsent)
+    }
+
+    /// A restore prefers a database, so the deletion of one whose place a file has taken cannot wait.
+    fn take_displaced_databases(&mut self) -> Vec<Name> {
+        let entries = &self.draft.entries;
+        let is_file = |name: Name| entries.get(&name).is_some_and(|entry| entry.content.kind() != Kind::Directory);
+        let is_wiped = self.deletions.is_wiped;
+        let is_displaced = |name: &Name| !is_wiped && (entries.contains_key(name) || name.ancestors().any(is_file));
+        let displaced = self.deletions.databases.extract_if(.., |name, _| is_displaced(name)).map(|(name, _)| name);
+        // No capture reports the end of an excluded one.
+        let is_stored_file = |name: Name| {
+            let entry = entries.get(&name).or_else(|| self.catalog.entries.get(&name));
+            entry.is_some_and(|entry| entry.content.kind() != Kind::Directory)
+        };
+        let excluded = self.excluded_databases.extract_if(.., |name| name.ancestors().skip(1).any(is_stored_file));
+        displaced.chain(excluded).collect()
+    }
+
+    fn postpone_times(&mut self, Changes { settled, latest }: Changes) -> Changes {
         let touched = Vec::from_iter(latest.iter().filter_map(|change| match change {
             Change::Put(name, entry) if self.is_only_touched(name, entry) => Some((name.clone(), entry.clone())),
             _ => None,
@@ -34,27 +61,13 @@ impl<H: Host> Cutter<H> {
         self.catalog.entries.get(name).is_some_and(is_same) && !self.catalog.pending.contains(name)
     }
 
-    fn gather_changes(&mut self, is_provisional: bool) -> Changes {
+    fn gather_changes(&mut self, displaced: Vec<Name>, is_provisional: bool) -> Changes {
         let (mut settled, mut changes) = (std::mem::take(&mut self.draft.other), Vec::new());
         let ended = self.confirm_uploads(is_provisional);
         settled.extend(ended.iter().map(|name| self.catalog.without_pending(name)));
         let due = self.deletions.take_due(self.oldest_pending());
-        self.draft.entries.retain(|name, entry| self.catalog.entries.get(name) != Some(entry));
         self.stage_folder_times(&due.files);
         let entries = std::mem::take(&mut self.draft.entries);
-
-        // A restore prefers a database, so one whose place a file has taken cannot wait.
-        let is_file = |name: Name| entries.get(&name).is_some_and(|entry| entry.content.kind() != Kind::Directory);
-        let is_wiped = self.deletions.is_wiped;
-        let is_displaced = |name: &Name| !is_wiped && (entries.contains_key(name) || name.ancestors().any(is_file));
-        let displaced = self.deletions.databases.extract_if(.., |name, _| is_displaced(name));
-        let mut displaced = Vec::from_iter(displaced.map(|(name, _)| name));
-        // No capture reports the end of an excluded one.
-        let is_stored_file = |name: Name| {
-            let entry = entries.get(&name).or_else(|| self.catalog.entries.get(&name));
-            entry.is_some_and(|entry| entry.content.kind() != Kind::Directory)
-        };
-        displaced.extend(self.excluded_databases.extract_if(.., |name| name.ancestors().skip(1).any(is_stored_file)));
 
         let mut marks = Vec::new();
         for name in std::mem::take(&mut self.draft.marked).into_iter().filter(|name| !name.is_root()) {
@@ -91,11 +104,9 @@ impl<H: Host> Cutter<H> {
         }
         changes.extend(marks);
         changes.extend(std::mem::take(&mut self.draft.flaws).into_values().flatten());
-        for (names, changes) in [(due.databases, &mut settled), (displaced, &mut changes)] {
-            for name in names.into_iter().filter(|_| !active(Bug::FilesKeepDatabases)) {
-                self.deletions.remember(name.clone(), None);
-                changes.push(Change::DeleteDatabase(name, self.host.latest_ms()));
-            }
+        for name in due.databases.into_iter().chain(displaced).filter(|_| !active(Bug::FilesKeepDatabases)) {
+            self.deletions.remember(name.clone(), None);
+            settled.push(Change::DeleteDatabase(name, self.host.latest_ms()));
         }
         settled.extend(due.successors.into_iter().map(Change::ForgetDeletion));
         Changes { settled, latest: changes }

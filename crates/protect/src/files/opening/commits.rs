@@ -26,9 +26,9 @@ impl Opening {
             replay.catalog.resolve(&last, now_ms())
         };
         let mut here = LastCommits::default();
-        members().for_each(|it| here.add(&it.name.relative, it.capture.logged_commit(), None));
-        // This disk may have the missing commits, or others that depend on its own files.
-        if resolve(here).is_none() || members().any(|it| has_unsent_commits(it, self.origin)) {
+        members().for_each(|it| here.add(&it.name.relative, it.capture.acknowledged_commit(), None));
+        // The disk that made those cuts may have the missing commits, or others that depend on its files.
+        if resolve(here).is_none() || (self.origin.wrote_last() && members().any(|it| has_unsent_commits(it))) {
             return Ok(());
         }
         let Some(resolution) = read_streams()?.and_then(resolve) else { return Ok(()) };
@@ -51,7 +51,7 @@ impl Opening {
 }
 
 /// `true` if in doubt. A file that the start has kept may not have been compared with its mirror yet.
-fn has_unsent_commits(Database { capture, .. }: &Database, origin: Origin) -> bool {
-    let is_compared = !origin.wrote_last() || capture.await_logged(capture.ticket_without_response());
+fn has_unsent_commits(Database { capture, .. }: &Database) -> bool {
+    let is_compared = capture.await_logged(capture.ticket_without_response());
     !is_compared || capture.logged_commit() > capture.acknowledged_commit()
 }

@@ -2,7 +2,7 @@
 
 use super::compression;
 use crate::error::{Error, Result};
-use crate::files::catalog::{Catalog, Cut};
+use crate::files::catalog::{Catalog, Change, Cut};
 use crate::files::entry::{Chunk, hash};
 use crate::files::format::{Frame, Image, Manifest};
 use bytes::{Buf as _, Bytes};
@@ -268,6 +268,11 @@ impl Store {
                 };
                 if cut.time_ms > time_ms {
                     equal_until_ms = cut.since_ms.min(time_ms);
+                    if let Some(decision) = replay.find_confirmation(cut)? {
+                        // A cut that undoes others says that the directory has never had them.
+                        equal_until_ms = equal_until_ms.min(decision.since_ms);
+                        replay.catalog.provisional.clear();
+                    }
                     break;
                 }
                 replay.apply(&cut);
@@ -343,6 +348,19 @@ impl Replay {
         self.catalog.apply(cut);
         self.changed_until = self.decoded;
         self.offset = self.decoded;
+    }
+
+    /// The cut from `next` on after which none of this catalog's is provisional. It applies none of them.
+    fn find_confirmation(&mut self, next: Cut) -> Result<Option<Cut>> {
+        let (mut next, mut later) = (Some(next), 0);
+        while let Some(cut) = next.filter(|_| !self.catalog.provisional.is_empty()) {
+            if cut.changes.iter().any(|change| matches!(change, Change::Confirm(left) if *left <= later)) {
+                return Ok(Some(cut));
+            }
+            later += u32::from(cut.is_provisional());
+            next = self.next_cut().or_else(|error| if is_damage(&error) { Ok(None) } else { Err(error) })?;
+        }
+        Ok(None)
     }
 
     /// Has [`Self::next_cut`] read again before it reports the end, because the stream may have grown since the last read.

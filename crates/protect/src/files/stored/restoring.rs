@@ -39,6 +39,8 @@ impl Stored {
         // A commit can have the same millisecond as a change that precedes it.
         while let Some(mut cut) = later.next_cut()?.filter(|cut| cut.since_ms <= commit_ms) {
             has_deleted_paths |= cut.changes.extract_if(.., |change| matches!(change, Change::Remove(_))).count() > 0;
+            // The streams have those commits by now, but a database that was restored before may not.
+            cut.changes.retain(|change| !matches!(change, Change::Confirm(_)));
             self.catalog.apply(&cut);
         }
         Ok(has_deleted_paths)

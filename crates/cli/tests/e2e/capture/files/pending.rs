@@ -165,7 +165,7 @@ fn a_stop_keeps_a_mark_until_its_last_commits_are_sent() {
     wait_for("the last cut", || record()?["closed_ms"].as_u64());
     assert_eq!(place.run("db status URL --json").json()["files"]["pending"], serde_json::json!(["index"]));
     // The file was first seen with that commit, so the state before both is whole.
-    place.run("db restore URL early/").fails(0, &["never stored", "index"]);
+    place.run("db restore URL early/").fails(0, &["not stored in time", "index"]);
     assert!(!place.path("early/index").exists());
     place.link.holds_uploads.store(false, SeqCst);
     gated.capture.ends(0, "all changes are stored");

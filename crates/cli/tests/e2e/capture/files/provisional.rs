@@ -117,7 +117,7 @@ fn the_disk_that_has_the_commit_keeps_its_file() {
         if is_rebooted {
             reboot(&place);
         }
-        assert!(!place.run("protect URL data/ -- true").fails(0, &[]).contains("never stored"));
+        assert!(!place.run("protect URL data/ -- true").fails(0, &[]).contains("not stored in time"));
         assert_state(&place, "data", AFTER);
         place.run("db restore URL copy/").ok();
         assert_state(&place, "copy", AFTER);
@@ -137,7 +137,7 @@ fn a_disk_that_has_lost_the_commit_gets_the_line_back() {
     fs::remove_dir_all(place.path("data/app.db-capture")).unwrap();
     copy_folder(&place.path("synced/app.db-capture"), &place.path("data/app.db-capture"));
     reboot(&place);
-    place.run("protect URL data/ -- true").fails(0, &["never stored", "inbox"]);
+    place.run("protect URL data/ -- true").fails(0, &["not stored in time", "inbox"]);
     assert_state(&place, "data", BEFORE);
 }
 
@@ -165,6 +165,28 @@ fn a_commit_that_is_stored_late_keeps_its_file() {
     place.link.refuses_commits.store(false, SeqCst);
     assert_eq!(line(&client).unwrap(), "saved\n");
     kill(&place, gated);
-    assert!(!place.run("db restore URL copy/").fails(0, &[]).contains("never stored"));
+    assert!(!place.run("db restore URL copy/").fails(0, &[]).contains("not stored in time"));
     assert_state(&place, "copy", AFTER);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn no_time_has_the_cuts_that_a_start_has_undone() {
+    let (place, gated) = confirm_a_line(Kind::S3);
+    import(&place);
+    let last_change = || {
+        let history = place.run("db history URL --json").json();
+        history["files"]["changes"].as_array().unwrap().last().unwrap()["time"].as_str().unwrap().to_owned()
+    };
+    let time = last_change();
+    write(&place, "data/later", "file");
+    wait_for("a further cut", || (last_change() != time).then_some(()));
+    kill(&place, gated);
+    place.run(&format!("db restore URL before/ --at {time}")).ok();
+    place.run("protect URL new/ -- true").ok();
+    place.run(&format!("db restore URL after/ --at {time}")).ok();
+    for root in ["before", "new", "after"] {
+        assert_state(&place, root, BEFORE);
+        assert_eq!(read(&place, &format!("{root}/later")), None);
+    }
 }

@@ -50,7 +50,10 @@ impl Guard {
             Some(Err(error)) if error.is_outage() => return Err(error),
             _ => {}
         }
-        self.ownership.enter()?;
+        // The machine that is uploading its database has started after this one.
+        self.ownership
+            .enter()
+            .map_err(|error| if let Error::EmptyStart(_) = error { Error::TakenOver } else { error })?;
         let mut unlisted = self.unlisted.locked();
         if let Some(name) = &*unlisted {
             let Ownership { url, options, deployment, .. } = &*self.ownership;

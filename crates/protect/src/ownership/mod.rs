@@ -83,11 +83,24 @@ struct State {
     inherited: Option<Mark>,
     /// The databases that this run is uploading for the first time.
     transfers: BTreeSet<String>,
+    /// Those that the record had when the start decided what it runs on. `None` if a directory had members by then.
+    earlier_transfers: Option<BTreeSet<String>>,
     /// Replaces the record's `rollback`.
     adoption: Option<RollbackRecord>,
     /// The URL has admitted this run, so its claims need no further check.
     has_entered: bool,
     has_database: bool,
+}
+
+impl State {
+    /// Whether the run has begun without a database, and so must not displace a first upload that it has not seen.
+    fn is_empty(&self) -> bool {
+        !self.has_database && self.earlier_transfers.is_some()
+    }
+
+    fn is_overtaken(&self, record: &WriterRecord) -> bool {
+        self.is_empty() && self.earlier_transfers.as_ref().is_some_and(|earlier| !record.transfers.is_subset(earlier))
+    }
 }
 
 /// What a start has read beside its probe. It reads again whatever is missing here.
@@ -193,7 +206,10 @@ impl Ownership {
             read = self.read(&mut state, &stream);
         }
         match read {
-            Ok(record) => Ok(record),
+            Ok(record) => {
+                state.earlier_transfers = record.members.is_empty().then(|| record.transfers.clone());
+                Ok(record)
+            }
             Err(error) if error.is_outage() && !needs_stream => Ok(WriterRecord::default()),
             Err(error) => self.unless_unreadable(error).map(|()| WriterRecord::default()),
         }
@@ -292,26 +308,62 @@ impl Ownership {
             Err(error) => return self.unless_unreadable(error),
         };
         let mut record = before.clone();
-        record.host = Some(host_name());
-        record.directory = self.directory.get().cloned();
-        record.transfers.clone_from(&state.transfers);
-        // Before the claim, because a rollback would take such a member for a later one, and delete it.
-        record.lost_history.extend(&state.transfers & &(&before.members | &before.lost));
-        record.moving_from = None;
-        if let Some(rollback) = &mut record.rollback {
-            rollback.restarted = rollback.finished;
-        }
-        record.rollback = state.adoption.clone().or(record.rollback);
-        record.part = state.is_part.unwrap_or(before.part);
-        if state.inherited.is_none() {
-            record.deployment.clone_from(&self.deployment);
-        }
-        let written = if record == before { Ok(()) } else { stream.write(&record) };
+        self.add_entry(&state, &mut record);
+        let written = if state.is_empty() {
+            // It must not remove a transfer that another machine is recording at this moment.
+            let entered = stream.update(|record| {
+                if !state.is_overtaken(record) {
+                    self.add_entry(&state, record);
+                }
+            });
+            if entered.as_ref().is_ok_and(|record| state.is_overtaken(record)) {
+                return Err(self.overtaken());
+            }
+            entered.map(drop)
+        } else if record == before {
+            Ok(())
+        } else {
+            stream.write(&record)
+        };
         if let Err(error) = written {
             self.unless_optional(error.into(), record.deployment != before.deployment)?;
         }
         state.has_entered = true;
         Ok(())
+    }
+
+    /// Makes `record` name this run as the writer.
+    fn add_entry(&self, state: &State, record: &mut WriterRecord) {
+        record.host = Some(host_name());
+        record.directory = self.directory.get().cloned();
+        record.transfers.clone_from(&state.transfers);
+        // Before the claim, because a rollback would take such a member for a later one, and delete it.
+        record.lost_history.extend(&state.transfers & &(&record.members | &record.lost));
+        record.moving_from = None;
+        if let Some(rollback) = &mut record.rollback {
+            rollback.restarted = rollback.finished;
+        }
+        record.rollback = state.adoption.clone().or(record.rollback.take());
+        record.part = state.is_part.unwrap_or(record.part);
+        if state.inherited.is_none() {
+            record.deployment.clone_from(&self.deployment);
+        }
+    }
+
+    /// Follows a directory's claim, which fences a first upload that has begun since [`Self::enter`]. Its machine can start
+    /// again, unless a program has run here without its data.
+    pub fn refuse_if_overtaken(&self) -> Result<()> {
+        let state = self.state.locked();
+        let is_overtaken = state.is_empty() && self.last_record().is_some_and(|record| state.is_overtaken(&record));
+        if is_overtaken { Err(self.overtaken()) } else { Ok(()) }
+    }
+
+    fn overtaken(&self) -> Error {
+        Error::EmptyStart(format!(
+            "another machine has just begun the transfer of an existing database to {}. Let that machine finish, and start \
+             it again if it has stopped",
+            self.url
+        ))
     }
 
     /// A server's key may be limited to the database's own stream, and such a run does without the record.

@@ -469,8 +469,8 @@ impl DirectoryStart<'_> {
         let claimed = ownership.enter().and_then(|()| Ok(stream.claim().or_else(claim_again)?));
         let is_claimed = claimed.is_ok();
         match claimed {
-            Ok(()) => {}
-            Err(error @ (Error::WrongDeployment(_) | Error::Usage(_))) => return Err(error),
+            Ok(()) => ownership.refuse_if_overtaken()?,
+            Err(error @ (Error::WrongDeployment(_) | Error::Usage(_) | Error::EmptyStart(_))) => return Err(error),
             Err(error) => log!("warning: another machine with this directory may not notice this start: {error}"),
         }
         if let Some(opening) = self.files.as_mut().filter(|opening| opening.barrier.writer.get().is_none()) {

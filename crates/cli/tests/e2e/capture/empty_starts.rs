@@ -166,3 +166,51 @@ fn empty_start_leaves_its_url_free_for_a_key_and_advice_names_that_key() {
     place.follow(start().fails(1, &["bound_elsewhere"]), "set-url").ok();
     assert_eq!(start().ok(), "1\n");
 }
+
+/// Runs the command up to its first request that begins so.
+fn hold_at(place: &Place, request: &'static str, command: &str) -> Running {
+    let held = || place.link.held_request.lock().expect("no panic");
+    *held() = Some((request, false));
+    let running = Running::spawn(&mut place.command(command));
+    wait_for("the request", || held().filter(|(_, has_come)| *has_come));
+    running
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_machine_that_has_started_empty_leaves_a_later_first_upload_alone() {
+    let place = Place::new(Kind::S3);
+    let empty = place.sidecar("URL new/a.db --timeout-s 2");
+    fs::create_dir(place.path("old")).unwrap();
+    stock_write(&place.path("old/a.db"), &format!("{CREATE}; {BIG}"));
+    let mut uploading = hold_at(&place, "PUT /bucket/app/_", "protect URL old/a.db");
+    stock_write(&place.path("new/a.db"), "CREATE TABLE t (n); INSERT INTO t VALUES (2)");
+    empty.ends(100, "fenced");
+    *place.link.held_request.lock().unwrap() = None;
+    uploading.wait_for("highwater: capturing");
+    uploading.stop();
+    assert_eq!(place.restored("URL"), "1");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn an_empty_start_is_refused_if_a_first_upload_begins_before_its_claim() {
+    for (held, has_fenced) in [("PUT /bucket/app/.protect/writer/", false), ("PUT /bucket/app/.protect/root", true)] {
+        let place = Place::new(Kind::S3);
+        let empty = hold_at(&place, held, "protect URL new/");
+        fs::create_dir(place.path("old")).unwrap();
+        stock_write(&place.path("old/a.db"), &format!("{CREATE}; {BIG}"));
+        place.link.holds_uploads.store(true, SeqCst);
+        let uploading = place.sidecar("URL old/");
+        *place.link.held_request.lock().unwrap() = None;
+        empty.ends(3, "has just begun the transfer");
+        place.link.holds_uploads.store(false, SeqCst);
+        if has_fenced {
+            drop(uploading);
+            place.run("protect URL old/ -- true").ok();
+        } else {
+            uploading.stop();
+        }
+        assert_eq!(place.restored("URL/a.db"), "1");
+    }
+}

@@ -9,9 +9,9 @@ use serde_json::json;
 use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
-use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +36,8 @@ pub struct Link {
     pub holds_uploads: AtomicBool,
     /// Each write to the stream of `app.db` loses its connection.
     pub refuses_commits: AtomicBool,
+    /// The first request that begins so sets the flag, and waits until this is `None`.
+    pub held_request: Mutex<Option<(&'static str, bool)>>,
     /// This many of the next responses become the 404 of a proxy that has no server.
     pub unrouted: AtomicU64,
     pub listing_delay_ms: AtomicU64,
@@ -62,6 +64,13 @@ impl Link {
             let is_commit = (target.starts_with("PUT ") || target.starts_with("POST ")) && target.contains("/app.db");
             if is_commit && link.refuses_commits.load(SeqCst) {
                 return Verdict::Close;
+            }
+            let held = || link.held_request.lock().expect("no panic");
+            let is_first =
+                |(start, has_come): &mut (&str, bool)| target.starts_with(*start) && !std::mem::replace(has_come, true);
+            let is_held = held().as_mut().is_some_and(is_first);
+            while is_held && held().is_some() {
+                std::thread::sleep(Duration::from_millis(20));
             }
             while link.holds_uploads.load(SeqCst) && *sent > 200_000 {
                 std::thread::sleep(Duration::from_millis(20));

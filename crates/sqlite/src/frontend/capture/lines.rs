@@ -103,7 +103,11 @@ impl LineStream {
             if value == before {
                 return Ok(value);
             }
-            let Some(head) = head else { break };
+            let Some(head) = head else {
+                // Another process may be writing the first line too.
+                self.remote.request(|| self.remote.stream.create(self.content_type, None, false).1)?;
+                continue;
+            };
             let is_appended = self.append_after(&head, &value)?;
             if is_appended {
                 return Ok(value);

@@ -379,12 +379,15 @@ impl Captures {
 
     /// Whether [`Self::await_replication`] would return `true` at once. This never waits, and is `false` if in doubt.
     pub fn has_nothing_pending(&self) -> bool {
-        self.driver.try_lock().is_ok_and(|driver| driver.has_nothing_pending())
-            && self.files.as_ref().is_none_or(|files| files.barrier().has_nothing_pending())
+        // The files come first: one that is empty again by now has left its contents in a commit.
+        self.files.as_ref().is_none_or(|files| files.barrier().has_nothing_pending())
+            && self.driver.try_lock().is_ok_and(|driver| driver.has_nothing_pending())
     }
 
     /// Waits until the streams have every commit so far. `false` after `timeout` without progress, or a stop.
     pub fn await_replication(&self, timeout: Duration) -> bool {
+        // As in `has_nothing_pending`, the events of files are read before the databases are examined.
+        self.files.iter().for_each(|files| files.barrier().events(|_| ()));
         let (mut input, mut postponed_at) = (Input::Responses, None);
         loop {
             input = match self.step(input) {

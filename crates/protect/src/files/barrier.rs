@@ -233,7 +233,7 @@ impl Barrier {
     }
 
     pub fn has_nothing_pending(&self) -> bool {
-        self.inbox(|inbox| inbox.covers(inbox.ticket()) && inbox.provisional_cuts(inbox.ticket()).is_none())
+        self.inbox(|inbox| inbox.covers(inbox.ticket()) && inbox.unsent_commits(inbox.ticket()).is_none())
     }
 
     /// Begins the wait for every change so far.
@@ -281,16 +281,16 @@ impl Wait<'_> {
         }
     }
 
-    /// Invariant 14: a reader would undo the cut. Its commits have mostly been sent together with the response's own.
+    /// Invariant 14. The cut's commits have mostly been sent together with the response's own.
     fn await_commits(&self, timeout: Duration, members: &dyn Members) -> bool {
         let unsent_bytes = || members.all().iter().map(|it| it.capture.health().pending_bytes).sum::<u64>();
         let (mut bytes, mut measured_at, mut progressed_at) = (u64::MAX, Instant::now(), Instant::now());
         loop {
-            let Some(cuts) = self.barrier.watched.locked().1.provisional_cuts(self.ticket) else { return true };
-            let names = cuts.iter().flat_map(|(_, commits)| commits.iter().map(|it| &it.database)).collect();
+            let Some(lists) = self.barrier.watched.locked().1.unsent_commits(self.ticket) else { return true };
+            let names = lists.iter().flat_map(|(_, commits)| commits.iter().map(|it| &it.database)).collect();
             let last = last_commits(members, &names);
-            if let Some((pass, _)) = cuts.iter().rfind(|(_, it)| are_stored(it, |name| last.get(name).copied())) {
-                self.barrier.watched.locked().1.confirm(*pass);
+            if let Some((ticket, _)) = lists.iter().rfind(|(_, it)| are_stored(it, |name| last.get(name).copied())) {
+                self.barrier.watched.locked().1.note_sent(*ticket);
                 return true;
             }
             if measured_at.elapsed() >= WAIT_POLL {

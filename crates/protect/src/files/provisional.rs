@@ -4,7 +4,7 @@
 //! that lacks it. It undoes the cut instead, which no response has confirmed.
 
 use super::catalog::{Catalog, Change, Cut};
-use super::entry::Kind;
+use super::entry::{Entry, Kind};
 use super::name::Name;
 use super::reconcile::list;
 use super::system::show_time;
@@ -33,9 +33,8 @@ pub(crate) struct Provisional {
 /// Where the databases of a directory end. One that was never added has no commit.
 #[derive(Debug, Clone, Default)]
 pub struct LastCommits {
-    /// `None` if the number is unknown.
-    numbers: BTreeMap<Name, Option<u64>>,
-    latest_ms: u64,
+    /// The number and the time of each. `None` if they are unknown.
+    databases: BTreeMap<Name, Option<(u64, u64)>>,
 }
 
 /// What a reader does about the cuts whose commits are missing.
@@ -45,7 +44,7 @@ pub(crate) struct Resolution {
     /// Otherwise the cuts stay, because a commit that may depend on them is stored.
     pub is_undone: bool,
     databases: BTreeSet<Name>,
-    /// The files that those cuts have changed. If they stay, only the ones whose contents they have replaced.
+    /// The files that those cuts have changed.
     files: BTreeSet<Name>,
     /// The time of the state that the reader does not get.
     other_ms: u64,
@@ -54,6 +53,13 @@ pub(crate) struct Resolution {
 /// Whether the streams have these commits. A database without a `last_commit` has left, and may never get them.
 pub(crate) fn are_stored(commits: &[Unsent], last_commit: impl Fn(&Name) -> Option<u64>) -> bool {
     commits.iter().all(|it| last_commit(&it.database) >= Some(it.needed))
+}
+
+impl Unsent {
+    /// No stream has these commits, so the cut counts only with a later one.
+    pub fn unknown(database: Name) -> Self {
+        Self { database, stored: 0, needed: u64::MAX }
+    }
 }
 
 impl Provisional {
@@ -68,26 +74,27 @@ impl Provisional {
 impl LastCommits {
     /// `database` is a relative path. Without a time, its commit counts as later than every file.
     pub fn add(&mut self, database: &str, number: u64, time_ms: Option<u64>) {
-        self.numbers.extend(Name::parse(database.as_bytes()).map(|name| (name, Some(number))));
-        if number > 0 {
-            self.latest_ms = self.latest_ms.max(time_ms.unwrap_or(u64::MAX));
-        }
+        let time_ms = if number == 0 { 0 } else { time_ms.unwrap_or(u64::MAX) };
+        self.databases.extend(Name::parse(database.as_bytes()).map(|name| (name, Some((number, time_ms)))));
     }
 
     /// Has no cut undone for this database, which is unreadable or unwanted.
     pub fn leave_out(&mut self, database: &str) {
-        self.numbers.extend(Name::parse(database.as_bytes()).map(|name| (name, None)));
+        self.databases.extend(Name::parse(database.as_bytes()).map(|name| (name, None)));
     }
 
     /// No commit is later.
     #[must_use]
     pub fn latest_ms(&self) -> u64 {
-        self.latest_ms
+        self.times().map(|(_, time_ms)| time_ms).max().unwrap_or(0)
     }
 
-    fn lacks(&self, commits: &Unsent) -> bool {
-        let last = self.numbers.get(&commits.database).copied().unwrap_or(Some(0));
-        last.is_some_and(|last| (commits.stored..commits.needed).contains(&last))
+    fn times(&self) -> impl Iterator<Item = (&Name, u64)> {
+        self.databases.iter().filter_map(|(name, last)| Some((name, last.as_ref()?.1)))
+    }
+
+    fn number(&self, database: &Name) -> Option<u64> {
+        self.databases.get(database).map_or(Some(0), |last| last.map(|(number, _)| number))
     }
 }
 
@@ -106,6 +113,7 @@ impl Catalog {
                 | Change::Waits(name, _)
                 | Change::Torn(name)
                 | Change::Lost(name, _) => _ = names.insert(name),
+                Change::DeleteDatabase(name, _) => undo.push(Change::ForgetDeletion(name.clone())),
                 _ => {}
             }
         }
@@ -125,22 +133,27 @@ impl Catalog {
     }
 
     /// `None` if these databases fit the last cut.
-    pub fn resolve(&self, last: &LastCommits, now_ms: u64) -> Option<Resolution> {
-        // The last commits of a deleted database no longer matter, and a reader does not look at them.
-        let is_missing = |it: &&Unsent| last.lacks(it) && !self.deleted_databases.contains_key(&it.database);
+    pub fn resolve<'a>(&'a self, last: &'a LastCommits, now_ms: u64) -> Option<Resolution> {
+        // A new database under a deleted name is in no restore yet, whatever its stream has.
+        let is_deleted = |name| self.deleted_databases.contains_key(name);
+        let is_missing = |it: &&'a Unsent| {
+            let range = it.stored..it.needed;
+            last.number(&it.database).is_some_and(|number| range.contains(&number) || is_deleted(&it.database))
+        };
         // A cut names every commit that was unsent, so it also speaks for those before it.
         let cuts = Vec::from_iter(
             self.provisional.iter().rev().take_while(|cut| cut.commits.iter().any(|it| is_missing(&it))),
         );
         let first = cuts.last().filter(|_| !active(Bug::FilesKeepProvisional))?;
-        let is_undone = last.latest_ms <= first.since_ms;
         let undo = cuts.iter().flat_map(|cut| &cut.undo);
-        let now = |name| self.entries.get(name).map(|it| &it.content).filter(|it| it.kind() != Kind::Directory);
+        // A reader has chosen its databases by now, so none that a file has displaced can return.
+        let is_undone = last.times().all(|(name, time_ms)| time_ms <= first.since_ms || is_deleted(name))
+            && !undo.clone().any(|change| matches!(change, Change::ForgetDeletion(_)));
+        let file = |entry: Option<&'a Entry>| entry.map(|it| &it.content).filter(|it| it.kind() != Kind::Directory);
         let files = undo.clone().filter_map(|change| match change {
-            Change::Put(name, then) if now(name).is_some_and(|now| *now != then.content) => {
-                (is_undone || then.content.bytes() > 0).then_some(name)
-            }
-            Change::Remove(name) if is_undone && now(name).is_some() => Some(name),
+            Change::Put(name, then) => (file(Some(then)) != file(self.entries.get(name))).then_some(name),
+            Change::Remove(name) => file(self.entries.get(name)).map(|_| name),
+            Change::ForgetDeletion(name) => Some(name),
             _ => None,
         });
         let changes = std::iter::once(Change::Confirm(0)).chain(undo.filter(|_| is_undone).cloned()).collect();
@@ -169,8 +182,8 @@ impl Resolution {
             );
         } else {
             log!(
-                "warning: the last commits of {databases} were not stored in time, but others of that moment were. If the program \
-                 was moving data into that database, it may now be missing from these files too: {files}. \
+                "warning: the last commits of {databases} were not stored in time, but other changes of that moment were. So \
+                 these paths may be ahead of it, and data that was on its way into it may be in neither: {files}. \
                  `highwater db restore {url} earlier/ {flags}` gives the state before"
             );
         }

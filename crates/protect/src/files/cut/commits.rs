@@ -19,27 +19,38 @@ pub(super) struct Changes {
 impl<H: Host> Cutter<H> {
     /// How many of the catalog's last cuts a reader could still undo.
     fn count_provisional(&self) -> usize {
-        self.count_provisional_if(None)
+        self.count_provisional_without(|name| self.catalog.deleted_databases.contains_key(name))
     }
 
-    /// The same, if each database that has left had this last commit.
-    fn count_provisional_if(&self, of_departed: Option<u64>) -> usize {
+    /// The same, if no cut waited for these databases once they have left.
+    fn count_provisional_without(&self, is_dropped: impl Fn(&Name) -> bool) -> usize {
         let last = self.host.last_commits(self.catalog.awaited_databases());
-        let cuts = self.catalog.provisional.iter().rev();
-        cuts.take_while(|cut| !are_stored(&cut.commits, |name| last.get(name).copied().or(of_departed))).count()
+        let last_commit = |name: &Name| last.get(name).copied().or(is_dropped(name).then_some(u64::MAX));
+        self.catalog.provisional.iter().rev().take_while(|cut| !are_stored(&cut.commits, last_commit)).count()
     }
 
     /// Spares the responses a look at commits that are stored by now.
     pub fn note_stored_commits(&mut self) {
-        if !self.catalog.provisional.is_empty() {
-            let count = self.count_provisional();
-            self.host.inbox(|inbox| inbox.keep_provisional(count));
+        if self.has_unsent {
+            let lists = self.host.inbox(|inbox| inbox.unsent.clone());
+            let last = self.host.last_commits(lists.iter().flat_map(|(_, it)| &**it).map(|it| &it.database).collect());
+            let sent = lists.iter().rfind(|(_, commits)| are_stored(commits, |name| last.get(name).copied()));
+            self.has_unsent = self.host.inbox(|inbox| {
+                sent.inspect(|(ticket, _)| inbox.note_sent(*ticket));
+                !inbox.unsent.is_empty()
+            });
+        }
+        // A reader could not tell a stream that was deleted later from one that has never had its first commit.
+        let mut last_commits = self.catalog.provisional.back().into_iter().flat_map(|cut| &cut.commits);
+        if !self.has_unsent && last_commits.any(|it| it.stored == 0) {
+            self.confirm_all();
         }
     }
 
     /// Has the next cut record that no cut is provisional, if that is so. A later loss of commits then costs no file.
     pub fn confirm_all(&mut self) {
-        if !self.catalog.provisional.is_empty() && self.count_provisional() == 0 {
+        let is_news = !self.catalog.provisional.is_empty() && !self.draft.other.contains(&Change::Confirm(0));
+        if is_news && self.count_provisional() == 0 {
             self.add_change(Change::Confirm(0));
         }
     }
@@ -103,7 +114,12 @@ impl<H: Host> Cutter<H> {
             return Vec::new();
         }
         // A deletion does not wait for a database that has left, and must not outlast the cuts before it.
-        let count = if unsent.is_empty() { 0 } else { self.count_provisional_if(Some(u64::MAX)) };
+        let has_deletion = settled.iter().any(|it| matches!(it, Change::Remove(_) | Change::DeleteDatabase(..)));
+        let count = match unsent {
+            [] => 0,
+            _ if has_deletion => self.count_provisional_without(|_| true),
+            _ => self.count_provisional(),
+        };
         settled.retain(|change| !matches!(change, Change::Confirm(_)));
         let confirmation = (count < self.catalog.provisional.len()).then_some(Change::Confirm(count as u32));
         let mut changes = Vec::from_iter(confirmation.into_iter().chain(settled));
@@ -114,16 +130,5 @@ impl<H: Host> Cutter<H> {
         }
         changes.extend(latest);
         changes
-    }
-
-    /// Follows the append of a cut, and precedes any response that it covers.
-    pub(super) fn await_commits(&mut self, is_provisional: bool) {
-        let (cuts, first_pass) = (&self.catalog.provisional, self.draft.at.first_pass);
-        let (commits, count) = (cuts.back().filter(|_| is_provisional).map(|cut| &cut.commits), cuts.len());
-        self.provisional_total += u64::from(is_provisional);
-        self.host.inbox(|inbox| {
-            inbox.provisional.extend(commits.map(|commits| (first_pass, commits.as_slice().into())));
-            inbox.keep_provisional(count);
-        });
     }
 }

@@ -50,8 +50,8 @@ pub(crate) struct Inbox {
     pub(super) stored_pass: u64,
     /// It also has the deletions.
     pub(super) covered_pass: u64,
-    /// The catalog's last cuts that may lack their commits, each with its first pass.
-    pub(super) provisional: VecDeque<(u64, Arc<[Unsent]>)>,
+    /// The commits of the last cuts that may not be stored, each with the first ticket that waits for them.
+    pub(super) unsent: VecDeque<(u64, Arc<[Unsent]>)>,
     /// When the directory was last known to have nothing that the catalog lacks.
     pub(super) equal_ms: u64,
 }
@@ -118,21 +118,28 @@ impl Inbox {
         self.covered_pass >= ticket
     }
 
-    /// Invariant 14: a ticket that is covered also needs the commits of one of these cuts, if there are any. The first is
-    /// its own, which may wait for a database that has left.
-    pub fn provisional_cuts(&self, ticket: u64) -> Option<[(u64, Arc<[Unsent]>); 2]> {
-        let own = self.provisional.partition_point(|(first_pass, _)| *first_pass <= ticket).checked_sub(1)?;
-        let cuts = [self.provisional[own].clone(), self.provisional.back()?.clone()];
-        (!active(Bug::FilesConfirmProvisional)).then_some(cuts)
+    /// Invariant 14: a ticket that is covered also needs one of these two lists of commits, if there are any. The first is
+    /// that of its own cut, which may wait for a database that has left. The other is the latest.
+    pub fn unsent_commits(&self, ticket: u64) -> Option<[(u64, Arc<[Unsent]>); 2]> {
+        let own = self.unsent.partition_point(|(first_ticket, _)| *first_ticket <= ticket).checked_sub(1)?;
+        let lists = [self.unsent[own].clone(), self.unsent.back()?.clone()];
+        (!active(Bug::FilesConfirmProvisional)).then_some(lists)
     }
 
-    /// Notes that the streams have the commits of the cut with this first pass.
-    pub fn confirm(&mut self, first_pass: u64) {
-        self.provisional.retain(|(other, _)| *other > first_pass);
+    /// Notes that the streams have the commits for which this ticket was the first to wait.
+    pub fn note_sent(&mut self, first_ticket: u64) {
+        self.unsent.retain(|(other, _)| *other > first_ticket);
     }
 
-    pub(super) fn keep_provisional(&mut self, count: usize) {
-        self.provisional.drain(..self.provisional.len().saturating_sub(count));
+    /// Notes a stored cut. Even without a change it has commits to wait for: the program may have imported a file, and
+    /// removed it before the cut could read it.
+    pub(super) fn note_cut(&mut self, stored_pass: u64, unsent: &[Unsent]) {
+        if unsent.is_empty() {
+            self.unsent.clear();
+        } else if stored_pass > self.stored_pass {
+            self.unsent.push_back((self.stored_pass + 1, unsent.into()));
+        }
+        self.stored_pass = self.stored_pass.max(stored_pass);
     }
 
     /// Whether every file that a commit so far can name is stored.

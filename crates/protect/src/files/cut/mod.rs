@@ -55,9 +55,8 @@ impl<H: Host> Cutter<H> {
                 }
             }
         }
-        let provisional = catalog.provisional.iter().map(|cut| (0, cut.commits.as_slice().into()));
-        host.inbox(|inbox| inbox.provisional = provisional.collect());
         Self {
+            has_unsent: false,
             provisional_total: catalog.provisional.len() as u64,
             draft: Draft { marked: catalog.pending.clone(), ..Draft::default() },
             host,
@@ -214,7 +213,9 @@ impl<H: Host> Cutter<H> {
         assert!(self.draft.pinned.is_empty(), "the chunks of a cut are stored before its entries");
         self.host.require_in_place()?;
         self.check_replication(note.is_complete.then_some(&needed), noted_pass);
-        let changes = self.take_changes(&needed);
+        let unsent = self.host.unsent(&needed);
+        // No state precedes the first cut.
+        let changes = self.take_changes(if self.catalog.cuts == 0 { &[] } else { &unsent });
         self.incomplete_since = if note.is_complete { None } else { self.incomplete_since.or(Some(first_pass)) };
         let deletions = self.deletions.awaited(self.oldest_pending()).map(|seen| seen.first_pass);
         let covered_pass = deletions.chain(self.incomplete_since).map(|pass| pass - 1).fold(stored_pass, u64::min);
@@ -231,16 +232,22 @@ impl<H: Host> Cutter<H> {
         if changes.iter().any(|it| matches!(it, Change::Pending(_))) && self.pending.names().next().is_some() {
             self.host.report(&self.catalog, &self.pending);
         }
-        self.append(Cut { since_ms, time_ms, stored_ms: self.host.latest_ms(), changes })?;
+        let cut = match changes[..] {
+            // It shows no later state.
+            [Change::Confirm(_)] => Cut::at(self.catalog.time_ms, changes),
+            _ => Cut { since_ms, ..Cut::at(time_ms, changes) },
+        };
+        self.append(Cut { stored_ms: self.host.latest_ms(), ..cut })?;
         self.host.report(&self.catalog, &self.pending);
 
         self.host.inbox(|inbox| {
-            inbox.stored_pass = inbox.stored_pass.max(stored_pass);
+            inbox.note_cut(stored_pass, &unsent);
             inbox.covered_pass = covered_pass;
             inbox.equal_ms = inbox.equal_ms.max(time_ms);
             assert!(inbox.covered_pass <= inbox.stored_pass, "no response passes before its files are stored");
             assert!(inbox.stored_pass <= inbox.pass, "only a pass that has run can be stored");
         });
+        self.has_unsent = !unsent.is_empty();
         // Invariant 5: only now may a stream get a row that names one of these files.
         self.host.release(&note.commits);
         if note.is_complete && self.awaited.is_none() && !self.deletions.is_empty() {
@@ -266,7 +273,7 @@ impl<H: Host> Cutter<H> {
         }
         self.host.append(&cut)?;
         self.catalog.apply(&cut);
-        self.await_commits(cut.is_provisional());
+        self.provisional_total += u64::from(cut.is_provisional());
         for change in cut.changes {
             let (name, is_file) = match change {
                 Change::Put(name, entry) => (name, entry.content.kind() == Kind::File),

@@ -6,20 +6,17 @@ use super::state::Cutter;
 use crate::files::catalog::{Change, Obstacle};
 use crate::files::entry::{Content, Entry, Kind};
 use crate::files::name::Name;
+use crate::files::provisional::Unsent;
 use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 
 impl<H: Host> Cutter<H> {
-    /// `needed` are the commits that may precede them.
-    pub(super) fn take_changes(&mut self, needed: &H::Commits) -> Vec<Change> {
+    /// The `unsent` commits may precede them.
+    pub(super) fn take_changes(&mut self, unsent: &[Unsent]) -> Vec<Change> {
         self.draft.entries.retain(|name, entry| self.catalog.entries.get(name) != Some(entry));
-        let displaced = self.take_displaced_databases();
-        // No state precedes the first cut, and a reader chooses its databases before it can undo a cut.
-        let is_final = self.catalog.cuts == 0 || !displaced.is_empty();
-        let unsent = if is_final { Vec::new() } else { self.host.unsent(needed) };
-        let changes = self.gather_changes(displaced, !unsent.is_empty());
+        let changes = self.gather_changes(!unsent.is_empty());
         let changes = self.postpone_times(changes);
-        self.tie(changes, &unsent)
+        self.tie(changes, unsent)
     }
 
     /// A restore prefers a database, so the deletion of one whose place a file has taken cannot wait.
@@ -61,8 +58,9 @@ impl<H: Host> Cutter<H> {
         self.catalog.entries.get(name).is_some_and(is_same) && !self.catalog.pending.contains(name)
     }
 
-    fn gather_changes(&mut self, displaced: Vec<Name>, is_provisional: bool) -> Changes {
+    fn gather_changes(&mut self, is_provisional: bool) -> Changes {
         let (mut settled, mut changes) = (std::mem::take(&mut self.draft.other), Vec::new());
+        let displaced = self.take_displaced_databases();
         let ended = self.confirm_uploads(is_provisional);
         settled.extend(ended.iter().map(|name| self.catalog.without_pending(name)));
         let due = self.deletions.take_due(self.oldest_pending());
@@ -104,9 +102,11 @@ impl<H: Host> Cutter<H> {
         }
         changes.extend(marks);
         changes.extend(std::mem::take(&mut self.draft.flaws).into_values().flatten());
-        for name in due.databases.into_iter().chain(displaced).filter(|_| !active(Bug::FilesKeepDatabases)) {
-            self.deletions.remember(name.clone(), None);
-            settled.push(Change::DeleteDatabase(name, self.host.latest_ms()));
+        for (names, changes) in [(due.databases, &mut settled), (displaced, &mut changes)] {
+            for name in names.into_iter().filter(|_| !active(Bug::FilesKeepDatabases)) {
+                self.deletions.remember(name.clone(), None);
+                changes.push(Change::DeleteDatabase(name, self.host.latest_ms()));
+            }
         }
         settled.extend(due.successors.into_iter().map(Change::ForgetDeletion));
         Changes { settled, latest: changes }

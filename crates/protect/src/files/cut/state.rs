@@ -33,6 +33,8 @@ pub(crate) struct Cutter<H: Host> {
     pub(super) awaited: Option<(u64, H::Commits)>,
     /// How many cuts have been provisional, with those that the start has found so.
     pub(super) provisional_total: u64,
+    /// The inbox may have commits that a response would wait for.
+    pub(super) has_unsent: bool,
     /// The first pass of the cuts whose notes were incomplete.
     pub(super) incomplete_since: Option<u64>,
     pub(super) draft: Draft<PinOf<H>>,

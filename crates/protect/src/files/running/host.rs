@@ -46,28 +46,21 @@ impl OsHost {
     }
 }
 
-/// The last commit of a database in a note.
+/// The commits of a note.
 #[derive(Clone)]
-pub(super) struct Noted {
-    database: Arc<Database>,
-    commit: u64,
-    /// Capture has paused, so the program may have made a further one.
-    may_have_more: bool,
+pub(super) struct Commits {
+    logged: Vec<(Arc<Database>, u64)>,
+    /// The program may have made further ones in these databases, whose captures have paused or not begun.
+    doubtful: Vec<Name>,
 }
 
-impl Noted {
-    fn unsent(&self) -> Option<Unsent> {
-        let Database { name, capture, .. } = &*self.database;
-        let (stored, needed) = (capture.acknowledged_commit(), self.commit + u64::from(self.may_have_more));
-        // No earlier state of the directory lacks a database that the start has found.
-        let is_first_upload = stored == 0 && capture.started() == Started::Uploading;
-        let database = Name::parse(name.relative.as_bytes())?;
-        (stored < needed && !is_first_upload).then_some(Unsent { database, stored, needed })
-    }
+/// No earlier state of the directory lacks a database that the start has found, so no cut waits for it.
+fn is_first_upload(Database { capture, .. }: &Database) -> bool {
+    capture.started() == Started::Uploading && capture.acknowledged_commit() == 0
 }
 
 impl Host for OsHost {
-    type Commits = Vec<Noted>;
+    type Commits = Commits;
     type Reader = OsReader;
 
     fn reader(&mut self) -> &mut OsReader {
@@ -95,16 +88,17 @@ impl Host for OsHost {
         // As a file, such a database would displace the one that had its name, whose rows may be nowhere else yet.
         let mut databases = BTreeSet::from_iter(postponed.iter().filter_map(|it| name_of(it)));
         let mut is_complete = !is_failing && postponed.is_empty();
-        let mut commits = Vec::new();
         for (database, ticket) in awake.iter().zip(tickets) {
             let is_logged = !is_failing && ticket.is_some_and(|ticket| database.capture.await_logged(ticket));
             if !is_logged {
                 is_complete = false;
                 databases.extend(name_of(&database.name.file));
             }
-            let (commit, may_have_more) = (database.capture.logged_commit(), !is_logged && !is_failing);
-            commits.push(Noted { database: database.clone(), commit, may_have_more });
         }
+        let commits = Commits {
+            logged: awake.iter().map(|it| (it.clone(), it.capture.logged_commit())).collect(),
+            doubtful: if is_failing { Vec::new() } else { databases.iter().cloned().collect() },
+        };
         // Any other member only looks like a database, and is stored as a file.
         let captured = all.iter().filter(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
         databases.extend(captured.filter_map(|it| name_of(&it.name.file)));
@@ -114,7 +108,7 @@ impl Host for OsHost {
     }
 
     fn release(&mut self, commits: &Self::Commits) {
-        for Noted { database, commit, .. } in commits {
+        for (database, commit) in &commits.logged {
             database.capture.release(*commit);
         }
     }
@@ -122,21 +116,25 @@ impl Host for OsHost {
     fn is_replicated(&self, commits: &Self::Commits) -> bool {
         // The stream of a database that has left gets no further commit.
         let has_left = |database| !self.members.all().iter().any(|it| Arc::ptr_eq(it, database));
-        commits.iter().all(|it| it.database.capture.acknowledged_commit() >= it.commit || has_left(&it.database))
+        commits.logged.iter().all(|(it, commit)| it.capture.acknowledged_commit() >= *commit || has_left(it))
     }
 
-    fn unsent(&self, commits: &Self::Commits) -> Vec<Unsent> {
-        commits.iter().filter_map(Noted::unsent).collect()
+    fn unsent(&self, Commits { logged, doubtful }: &Self::Commits) -> Vec<Unsent> {
+        let known = logged.iter().filter(|(it, _)| !is_first_upload(it)).filter_map(|(it, needed)| {
+            let database = Name::parse(it.name.relative.as_bytes())?;
+            Some(Unsent { database, stored: it.capture.acknowledged_commit(), needed: *needed })
+        });
+        known.filter(|it| it.stored < it.needed).chain(doubtful.iter().cloned().map(Unsent::unknown)).collect()
     }
 
     fn note_if_later(&mut self, commits: &Self::Commits) -> Option<Note<Self::Commits>> {
         let mut later = self.note();
         self.departed = std::mem::take(&mut later.departed);
-        let is_new = |Noted { database, commit, .. }: &Noted| {
-            let noted = commits.iter().find(|it| Arc::ptr_eq(&it.database, database));
-            *commit > noted.map_or_else(|| database.capture.acknowledged_commit(), |it| it.commit)
+        let is_new = |(database, commit): &(Arc<Database>, u64)| {
+            let noted = commits.logged.iter().find(|(other, _)| Arc::ptr_eq(other, database));
+            *commit > noted.map_or_else(|| database.capture.acknowledged_commit(), |(_, noted)| *noted)
         };
-        (!later.is_complete || later.commits.iter().any(is_new)).then_some(later)
+        (!later.is_complete || later.commits.logged.iter().any(is_new)).then_some(later)
     }
 
     fn last_commits(&self, databases: BTreeSet<&Name>) -> BTreeMap<Name, u64> {

@@ -30,6 +30,8 @@ pub(super) enum Promise {
     WholeVersion(Name, u64),
     /// The file begins with these bytes.
     Starts(Name, &'static [u8]),
+    /// The file is stored, or the commit that has imported it.
+    Spooled(Name),
     Deleted(Name),
     DatabaseDeleted(Name),
     Commit,
@@ -52,6 +54,7 @@ pub(super) enum Step {
     SetReadable(Name, bool),
     AddRow(Name),
     DeleteRow(Name),
+    Import(Name),
     /// Commits the version of [`CURSOR`] as the count, or gives that file the next version if the count has it already.
     MoveCursor,
     CreateDatabase(Name),
@@ -96,10 +99,18 @@ pub(super) fn request(worker: usize, number: u64, choice: u64) -> Vec<Step> {
         (5, 0) => [update("large-store", 4, number), vec![confirm_if_protected("large-store", number)]].concat(),
         (5, _) => [update("store", 2, number), vec![confirm_if_protected("store", number)]].concat(),
         (6, size) => compact(number, if size == 0 { LARGE_BYTES } else { PAGE_BYTES }),
+        (7, 0) => spool(number),
         (7, _) => vec![Step::MoveCursor, Step::Respond(Promise::Commit)],
         // Like `git gc`. The next one waits until this pack is stored.
         _ => vec![write(&format!("pack-{number}"), LARGE_BYTES), Step::Unlink(name(format!("pack-{}", number - 1)))],
     }
+}
+
+/// The request only writes a file. A task then imports and deletes it, perhaps before a cut has seen it.
+fn spool(number: u64) -> Vec<Step> {
+    let file = name(format!("spool-{number}"));
+    let request = [Step::Write(file.clone(), number, SMALL_BYTES), Step::Respond(Promise::Spooled(file.clone()))];
+    request.into_iter().chain([Step::Import(file.clone()), Step::Unlink(file)]).collect()
 }
 
 fn confirm_if_protected(file: &str, version: u64) -> Step {

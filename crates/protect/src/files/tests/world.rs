@@ -113,6 +113,8 @@ struct World {
     commits: Vec<Commit>,
     /// The version of that file.
     cursor: u64,
+    /// The commit that has imported each spooled file.
+    imports: BTreeMap<Name, usize>,
     ceiling: usize,
     sent: usize,
     stored: Catalog,
@@ -151,6 +153,7 @@ impl World {
             departed: Vec::new(),
             commits: vec![Commit::default()],
             cursor: 0,
+            imports: BTreeMap::new(),
             ceiling: 0,
             sent: 0,
             stored: Catalog::default(),
@@ -217,7 +220,7 @@ impl World {
     /// Whether the gate has no file left to wait for.
     fn passes(&self, ticket: u64) -> bool {
         let is_stored = |(_, commits): &(u64, Arc<[_]>)| are_stored(commits, |_| Some(self.sent as u64));
-        self.inbox.covers(ticket) && self.inbox.provisional_cuts(ticket).is_none_or(|it| it.iter().any(is_stored))
+        self.inbox.covers(ticket) && self.inbox.unsent_commits(ticket).is_none_or(|it| it.iter().any(is_stored))
     }
 
     fn perform(&mut self, step: Step) {
@@ -251,6 +254,10 @@ impl World {
             Step::SetReadable(path, is_readable) => self.change(&path).is_unreadable = !is_readable,
             Step::AddRow(file) => self.commit(Commit { files: rows | &[file].into(), count, time_ms }),
             Step::DeleteRow(file) => self.commit(Commit { files: rows - &[file].into(), count, time_ms }),
+            Step::Import(file) => {
+                self.commit(Commit { files: rows.clone(), count, time_ms });
+                self.imports.insert(file, self.commits.len() - 1);
+            }
             Step::MoveCursor if count < self.cursor => {
                 self.commit(Commit { files: rows.clone(), count: self.cursor, time_ms });
             }

@@ -1,6 +1,7 @@
 //! A program moves the lines of a file into a database, and its machine is lost before that commit is stored.
 
 use super::busy::await_protection;
+use super::damage::slots;
 use super::disks::reboot;
 use super::{read, write};
 use crate::capture::directories::confirm;
@@ -8,7 +9,8 @@ use crate::capture::gate::{Gated, assert_silent, line, respond};
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, ROWS, insert};
 use crate::content::{stock, stock_write};
-use crate::fixture::{copy_folder, wait_for};
+use crate::fixture::{copy_folder, signal, wait_for};
+use rustix::process::Signal;
 use std::fs;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -32,10 +34,18 @@ fn confirm_a_line(kind: Kind) -> (Place, Gated) {
 /// Returns once the store has the overwritten file.
 fn import(place: &Place) {
     stock_write(&place.path("data/app.db"), &insert(2));
-    write(place, "data/inbox", "none");
+    store(place, "inbox", "none");
+}
+
+fn store(place: &Place, name: &str, contents: &str) {
+    write(place, &format!("data/{name}"), contents);
+    await_size(place, name, contents.len());
+}
+
+fn await_size(place: &Place, name: &str, bytes: usize) {
     wait_for("the cut", || {
         let page = place.run("ls URL --json").json();
-        page["paths"].as_array()?.iter().any(|it| it["path"] == "inbox" && it["bytes"] == 4).then_some(())
+        page["paths"].as_array()?.iter().any(|it| it["path"] == name && it["bytes"] == bytes).then_some(())
     });
 }
 
@@ -189,4 +199,50 @@ fn no_time_has_the_cuts_that_a_start_has_undone() {
         assert_state(&place, root, BEFORE);
         assert_eq!(read(&place, &format!("{root}/later")), None);
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replacing_the_database_confirms_no_cut() {
+    let (place, gated) = confirm_a_line(Kind::S3);
+    import(&place);
+    fs::copy(place.path("data/app.db"), place.path("copy.db")).unwrap();
+    fs::rename(place.path("copy.db"), place.path("data/app.db")).unwrap();
+    store(&place, "later", "file");
+    kill(&place, gated);
+    place.run("db restore URL copy/").ok();
+    assert_state(&place, "copy", BEFORE);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_file_that_has_displaced_a_database_stays_with_a_warning() {
+    let (place, gated) = confirm_a_line(Kind::S3);
+    stock_write(&place.path("data/app.db"), &insert(2));
+    write(&place, "export", "rows");
+    fs::rename(place.path("export"), place.path("data/other.db")).unwrap();
+    await_size(&place, "other.db", 4);
+    kill(&place, gated);
+    place.run("db restore URL copy/").fails(0, &["warning", "app.db", "other.db"]);
+    assert_eq!(read(&place, "copy/other.db").unwrap(), "rows");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deleting_the_stream_of_a_new_database_costs_no_file() {
+    let (place, gated) = confirm_a_line(Kind::Folder);
+    // The new database and the file are of one cut.
+    signal(&gated.capture.process, Signal::STOP);
+    stock_write(&place.path("data/new.db"), CREATE);
+    write(&place, "data/upload", "file");
+    signal(&gated.capture.process, Signal::CONT);
+    confirm(&gated);
+    wait_for("a cut that no longer waits for it", || {
+        let last = fs::read(slots(&place, "").last()?).ok()?;
+        (!String::from_utf8_lossy(&last).contains("new.db")).then_some(())
+    });
+    kill(&place, gated);
+    place.run("db delete URL/new.db --yes").ok();
+    place.run("db restore URL copy/").ok();
+    assert_eq!(read(&place, "copy/upload").unwrap(), "file");
 }

@@ -146,6 +146,10 @@ impl World {
                     let content = stored.entries.get(file).map(|entry| &entry.content);
                     (matches!(content, Some(Content::Inline(bytes)) if bytes.starts_with(start)), Violation::LostWrite)
                 }
+                Promise::Spooled(file) => {
+                    let is_imported = self.imports.get(file).is_some_and(|commit| *commit <= self.sent);
+                    (is_imported || self.version(&stored, file).is_some(), Violation::LostWrite)
+                }
                 Promise::Deleted(file) => (!stored.has(file) || !is_whole, Violation::LostDeletion),
                 Promise::DatabaseDeleted(file) => {
                     (stored.deleted_databases.contains_key(file), Violation::LostDeletion)

@@ -75,27 +75,38 @@ impl<H: Host> Cutter<H> {
                 if !may_end && !active(Bug::FilesCutOnce) {
                     continue;
                 }
-                // A stopped program may hold a lock that the look at its commits waits for.
-                let must_look = has_changed && !pass.is_paused && !active(Bug::FilesCutOnce);
-                let later = if must_look { self.host.note_if_later(&note.commits) } else { None };
-                let may_be_outrun = later.is_some() || pass.is_paused;
-                let later = later.filter(|_| note.is_complete && !active(Bug::FilesIgnoreLaterCommits));
-                if later.is_some() && !self.draft.replaced.is_empty() {
-                    // Invariant 14: neither version of such a file is known to fit the noted commits.
-                    if !is_late {
-                        break;
+                let needed = match (pass.is_paused, has_changed && !active(Bug::FilesCutOnce)) {
+                    (false, true) => self.find_needed_commits(&mut note, is_late),
+                    // A stopped program may hold a lock that the look at its commits waits for.
+                    (is_paused, _) => {
+                        if is_paused {
+                            self.mark_vanished(&note);
+                        }
+                        Some(note.commits.clone())
                     }
-                    self.draft.marked.extend(self.draft.replaced.iter().cloned());
-                    self.pending.unsettled.append(&mut self.draft.replaced);
-                }
-                if may_be_outrun {
-                    self.mark_vanished(&note);
-                }
-                note.is_complete &= later.as_ref().is_none_or(|later| later.is_complete);
-                let needed = later.map_or_else(|| note.commits.clone(), |later| later.commits);
+                };
+                let Some(needed) = needed else { break };
                 return Ok(Instant { note, needed, noted_pass, time_ms, stored_pass });
             }
         }
+    }
+
+    /// Invariant 14: the commits that may precede the files which were read after the note. `None` calls for a new note.
+    fn find_needed_commits(&mut self, note: &mut Note<H::Commits>, is_late: bool) -> Option<H::Commits> {
+        let Some(later) = self.host.note_if_later(&note.commits) else { return Some(note.commits.clone()) };
+        // Responses wait for a complete note anyway.
+        let is_outrun = note.is_complete && !active(Bug::FilesIgnoreLaterCommits);
+        // Neither version of a replaced file is known to fit the noted commits.
+        if is_outrun && !self.draft.replaced.is_empty() {
+            if !is_late {
+                return None;
+            }
+            self.draft.marked.extend(self.draft.replaced.iter().cloned());
+            self.pending.unsettled.append(&mut self.draft.replaced);
+        }
+        self.mark_vanished(note);
+        note.is_complete &= later.is_complete;
+        Some(if is_outrun { later.commits } else { note.commits.clone() })
     }
 
     fn run_pass(&mut self, new_note: Option<&Note<H::Commits>>) -> Result<Pass> {

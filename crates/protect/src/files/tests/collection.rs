@@ -5,6 +5,7 @@ use crate::error::Result;
 use crate::files::catalog::{Catalog, Change, Claim, Cut};
 use crate::files::entry::{Attributes, Chunk, Content, Entry, hash};
 use crate::files::local::install::Install;
+use crate::files::provisional::{LastCommits, Unsent};
 use crate::files::store::collection::{Collection, Folded};
 use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::writer::{Lease, Writer};
@@ -174,6 +175,37 @@ fn the_last_whole_state_outlives_the_window_until_there_is_a_newer_one() {
 
     assert!(write_and_collect(40, Some(Change::Remove(name("large")))).load_at(19).is_err());
     assert_eq!(count_chunks(&bucket), 2);
+}
+
+#[test]
+fn the_versions_before_a_provisional_cut_outlive_the_window_until_it_is_confirmed() {
+    let bucket = new_bucket(1);
+    let write_and_collect = |time_ms: u64, first: Vec<Change>| {
+        let (writer, bytes) = (Process::start(&bucket).unwrap().writer, [time_ms as u8]);
+        let mut cut = put(0, writer.put_contents(&writer.lease(), hash(&bytes), &bytes).unwrap()[0], time_ms);
+        cut.changes.splice(..0, first);
+        writer.append(&[cut]).unwrap();
+        Collection::prepare(&writer, time_ms + 1, time_ms).unwrap().publish(&writer).unwrap();
+    };
+    let restored = |commit: u64, time_ms: u64| {
+        let (reader, mut last) = (open(&bucket).unwrap(), LastCommits::default());
+        let mut catalog = reader.load().unwrap().catalog;
+        last.add("app.db", commit, Some(time_ms));
+        catalog.resolve(&last, 100).inspect(|resolution| catalog.apply(&resolution.cut));
+        reader.contents(&catalog.entries[&name("0")].content.chunks()[0]).unwrap()[0]
+    };
+    let awaiting = |since_ms, needed| {
+        vec![Change::Provisional(since_ms), Change::Awaits(Unsent { database: name("app.db"), stored: 2, needed })]
+    };
+    write_and_collect(10, Vec::new());
+    write_and_collect(20, awaiting(15, 3));
+    write_and_collect(30, awaiting(25, 5));
+    assert_eq!([restored(2, 15), restored(3, 20), restored(5, 30)], [10, 20, 30]);
+    assert_eq!(restored(4, 28), 30, "a commit that may depend on the cut keeps it");
+    assert_eq!(restored(1, 5), 30, "damage to the database costs no file");
+
+    write_and_collect(40, vec![Change::Confirm(0)]);
+    assert_eq!((restored(2, 15), count_chunks(&bucket)), (40, 2));
 }
 
 #[test]

@@ -156,6 +156,9 @@ impl Catalog {
             Change::ForgetDeletion(name) => Some(name),
             _ => None,
         });
+        let databases = cuts.iter().flat_map(|cut| &cut.commits).map(|it| &it.database);
+        let hidden =
+            databases.filter(|name| self.entries.contains_key(name) && last.number(name) > Some(0) && !is_undone);
         let changes = std::iter::once(Change::Confirm(0)).chain(undo.filter(|_| is_undone).cloned()).collect();
         // The later files keep a time of their own, at which a restore can ask for them by name.
         let cut = Cut::at(now_ms.max(self.time_ms + 1), changes);
@@ -163,7 +166,7 @@ impl Catalog {
             cut: if is_undone { Cut { since_ms: first.since_ms, ..cut } } else { cut },
             is_undone,
             databases: first.commits.iter().filter(is_missing).map(|it| it.database.clone()).collect(),
-            files: files.cloned().collect(),
+            files: files.chain(hidden).cloned().collect(),
             other_ms: if is_undone { self.time_ms } else { first.since_ms },
         })
     }

@@ -109,7 +109,9 @@ impl<H: Host> Cutter<H> {
     pub(super) fn tie(&mut self, Changes { mut settled, latest }: Changes, unsent: &[Unsent]) -> Vec<Change> {
         let mut awaited = self.pending.unconfirmed.values().chain(self.pending.ended.keys());
         let is_awaited = awaited.any(|number| *number > self.provisional_total);
-        let has_news = !latest.is_empty() || is_awaited || self.awaits_in_vain(unsent);
+        // The first commit of such a database hides a stored file, as an overwrite would.
+        let hides_file = unsent.iter().any(|it| self.catalog.entries.contains_key(&it.database));
+        let has_news = !latest.is_empty() || is_awaited || hides_file || self.awaits_in_vain(unsent);
         if settled.is_empty() && !has_news {
             return Vec::new();
         }

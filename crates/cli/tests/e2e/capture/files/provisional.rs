@@ -7,7 +7,7 @@ use super::{read, write};
 use crate::capture::directories::confirm;
 use crate::capture::gate::{Gated, assert_silent, line, respond};
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, ROWS, insert};
+use crate::capture::site::{CREATE, ROWS, WAL_MODE, insert};
 use crate::content::{stock, stock_write};
 use crate::fixture::{copy_folder, signal, wait_for};
 use rustix::process::Signal;
@@ -245,4 +245,23 @@ fn deleting_the_stream_of_a_new_database_costs_no_file() {
     place.run("db delete URL/new.db --yes").ok();
     place.run("db restore URL copy/").ok();
     assert_eq!(read(&place, "copy/upload").unwrap(), "file");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_file_that_a_new_database_has_displaced_is_named() {
+    let (place, gated) = confirm_a_line(Kind::S3);
+    stock_write(&place.path("data/app.db"), &insert(2));
+    signal(&gated.capture.process, Signal::STOP);
+    fs::remove_file(place.path("data/inbox")).unwrap();
+    stock_write(&place.path("data/inbox"), &format!("{WAL_MODE}; {CREATE}"));
+    signal(&gated.capture.process, Signal::CONT);
+    wait_for("its first commit", || {
+        let history = place.run("db history URL/inbox --json");
+        (history.status == 0 && history.json()["last"]["commit"].as_u64() > Some(0)).then_some(())
+    });
+    kill(&place, gated);
+    let restore = place.run("db restore URL copy/");
+    place.follow(restore.fails(0, &["warning", "app.db", "inbox"]), "earlier/").ok();
+    assert_state(&place, "earlier", BEFORE);
 }

@@ -21,7 +21,10 @@ pub fn check(arguments: &[&str]) -> Result<()> {
     install_packages(&folder)?;
     let built = match process::take_from(&mut words)? {
         Some(built) => built,
-        None => process::build().map(|()| debug)?,
+        // The busy stores use a mock of S3.
+        None => {
+            run("cargo", &["build", "--locked", "--package=highwater", "--features=highwater/s3"]).map(|()| debug)?
+        }
     };
     let path = format!("{}/bin:{}/bin:{}", python.display(), conda.display(), std::env::var("PATH")?);
     let mut script = command(&python.join("bin/python").to_string_lossy());

@@ -29,6 +29,8 @@ pub(crate) struct Survey {
     pub unconfirmed_extras: Vec<Name>,
     /// A pending file that the program updates in place. The stored state is then none to go back to.
     pub pending_store: Option<Name>,
+    /// A crash has taken commits that some of the files may have followed.
+    pub lacks_commits: bool,
     /// The paths that are older than the stored ones, although the rest of the disk is not.
     pub outdated: BTreeSet<Name>,
 }
@@ -151,7 +153,11 @@ impl Survey {
             Action::RestoreAttributes => !self.is_directory(name),
             _ => false,
         });
-        if reverts_a_file || !self.torn_extras.is_empty() { Origin::Torn { until_ms } } else { origin }
+        if reverts_a_file || self.lacks_commits || !self.torn_extras.is_empty() {
+            Origin::Torn { until_ms }
+        } else {
+            origin
+        }
     }
 
     pub fn action(&self, name: &Name, origin: Origin) -> Action {

@@ -38,12 +38,7 @@ impl Opening {
         replay.forget_end();
         replay.catch_up()?;
         resolution.report(&self.url);
-        if resolution.is_undone
-            && let Origin::Crashed { until_ms } = self.origin
-        {
-            // The disk has lost those commits too, so its later files go back as well.
-            self.origin = Origin::Torn { until_ms };
-        }
+        self.has_undone_cuts = resolution.is_undone;
         let replay = self.replay.take().expect("it was just read");
         self.set_replay(replay);
         Ok(())

@@ -55,6 +55,8 @@ pub(crate) struct Opening {
     /// What this start has restored before its claim.
     downloaded: BTreeSet<Name>,
     sets_commits_aside: bool,
+    /// The disk lacks commits that its own last files may have followed.
+    has_undone_cuts: bool,
     /// The download of a new directory, until it has run.
     ahead: Option<Plan>,
     /// The catalog is only what could be read of it.
@@ -96,6 +98,7 @@ impl Opening {
             origin: Origin::First,
             downloaded: BTreeSet::new(),
             sets_commits_aside: false,
+            has_undone_cuts: false,
             ahead: None,
             is_damaged: false,
             outlasts_damage: false,
@@ -430,6 +433,7 @@ impl Opening {
         let (index, downloaded) = (std::mem::take(&mut self.index), std::mem::take(&mut self.downloaded));
         let mut survey = Survey::of(disk, &databases, catalog, &index, &self.options)?;
         survey.outdated.clone_from(self.outdated_paths());
+        survey.lacks_commits = self.has_undone_cuts;
         self.barrier.move_warnings.remember(disk, &survey.scan.excluded);
         survey.find_deleted(&self.barrier.journal.locked());
         if self.outlasts_damage {

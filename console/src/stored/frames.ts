@@ -1,13 +1,13 @@
 // Decodes the frames of a file catalog (docs/formats/files.md). It skips the fields that no page shows.
 
 const MAGIC = "HWFILES\0";
-const VERSION_MAX = 2;
+const VERSION_MAX = 3;
 const ID_BYTES = 16;
 const COMPRESSED = 2 ** 31;
 const FRAME = { claim: 1, part: 2, manifest: 3 };
 const CONTENT = { folder: 1, link: 2, inline: 3, chunks: 4 };
 /** In the order of their numbers, from 1. */
-const CHANGES = ["put", "remove", "pending", "deleteDatabase", "forgetDeletion", "retention", "torn", "lost", "dismissLosses", "wholeAt", "wholeEntry", "waits"] as const;
+const CHANGES = ["put", "remove", "pending", "deleteDatabase", "forgetDeletion", "retention", "torn", "lost", "dismissLosses", "wholeAt", "wholeEntry", "waits", "confirm", "provisional", "awaits", "undo"] as const;
 
 export interface Entry {
   kind: "folder" | "link" | "file";
@@ -108,12 +108,20 @@ function takeEntry(reader: Reader): Entry {
   return { kind, bytes, modifiedMs, contentChecksum: crc32c(start.subarray(0, start.length - reader.rest.length)) };
 }
 
-function takeChange(reader: Reader): Change {
+function takeChange(reader: Reader, isNested = false): Change {
   const kind = CHANGES[reader.unsigned(1) - 1];
-  if (!kind) throw corrupt();
+  if (!kind || (kind === "undo" && isNested)) throw corrupt();
+  if (kind === "undo") {
+    takeChange(reader, true);
+    return { kind: "unused" };
+  }
+  if (kind === "confirm") {
+    reader.take(4);
+    return { kind: "unused" };
+  }
   if (kind === "dismissLosses") return { kind };
   if (kind === "retention") return { kind, windowMs: reader.optionalMs() };
-  if (kind === "wholeAt") {
+  if (kind === "wholeAt" || kind === "provisional") {
     reader.take(8);
     return { kind: "unused" };
   }
@@ -126,6 +134,9 @@ function takeChange(reader: Reader): Change {
       return { kind: "unused" };
     case "waits":
       reader.take(1);
+      return { kind: "unused" };
+    case "awaits":
+      reader.take(16);
       return { kind: "unused" };
     case "deleteDatabase":
       reader.take(8);

@@ -405,7 +405,8 @@ impl Captures {
                     members.sort_by_cached_key(|member| self.registry.rotations.rank(&member.handle.name.relative));
                     let wait = self.files.as_ref().map(|files| files.barrier().begin_wait());
                     let failed = await_all(members, timeout, self.files.as_ref());
-                    let lacks_files = failed.is_none() && wait.is_some_and(|wait| !wait.finish(timeout, self));
+                    let lacks_files =
+                        failed.is_none() && wait.is_some_and(|wait| !wait.finish(timeout, &|| self.list()));
                     if lacks_files {
                         return false;
                     }

@@ -11,11 +11,12 @@ use super::local::recent_deletions::RecentDeletions;
 use super::move_warnings::MoveWarnings;
 use super::name::Name;
 use super::provisional::are_stored;
-use super::running::{Members, last_commits};
 use super::silent_writes::SilentWrites;
 use super::store::writer::{Activity, Writer};
+use super::stream_ends::last_commits;
 use super::system::now_ms;
 use crate::error::{Error, Result};
+use crate::member::Database;
 use crate::platform::{Watch, Watcher, Writing};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{FileGuard, Retention};
@@ -259,7 +260,7 @@ impl Barrier {
 
 impl Wait<'_> {
     /// `false` after `timeout` without progress, or once no further cut will come.
-    pub fn finish(&self, timeout: Duration, members: &dyn Members) -> bool {
+    pub fn finish(&self, timeout: Duration, members: &dyn Fn() -> Vec<Arc<Database>>) -> bool {
         self.await_cut(timeout) && self.await_commits(timeout, members)
     }
 
@@ -282,8 +283,8 @@ impl Wait<'_> {
     }
 
     /// Invariant 14. The cut's commits have mostly been sent together with the response's own.
-    fn await_commits(&self, timeout: Duration, members: &dyn Members) -> bool {
-        let unsent_bytes = || members.all().iter().map(|it| it.capture.health().pending_bytes).sum::<u64>();
+    fn await_commits(&self, timeout: Duration, members: &dyn Fn() -> Vec<Arc<Database>>) -> bool {
+        let unsent_bytes = || members().iter().map(|it| it.capture.health().pending_bytes).sum::<u64>();
         let (mut bytes, mut measured_at, mut progressed_at) = (u64::MAX, Instant::now(), Instant::now());
         loop {
             let Some(lists) = self.barrier.watched.locked().1.unsent_commits(self.ticket) else { return true };

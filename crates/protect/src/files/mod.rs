@@ -16,6 +16,7 @@ mod damage;
 mod entry;
 mod format;
 mod handover;
+mod last_commits;
 mod local;
 mod losses;
 mod move_warnings;
@@ -29,14 +30,15 @@ mod running;
 mod silent_writes;
 mod store;
 mod stored;
+mod stream_ends;
 mod summary;
 mod survey;
 mod system;
 #[cfg(test)]
 mod tests;
 
+pub use last_commits::LastCommits;
 pub use local::folder::Status;
-pub use provisional::LastCommits;
 pub use stored::{
     Contents, Copying, Listed, PathKind, Report, Revision, Selector, Stored, Takeover, Version, is_catalog,
     set_retention_in,

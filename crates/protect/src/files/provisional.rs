@@ -5,12 +5,13 @@
 
 use super::catalog::{Catalog, Change, Cut};
 use super::entry::{Entry, Kind};
+use super::last_commits::LastCommits;
 use super::name::Name;
-use super::reconcile::list;
 use super::system::show_time;
+use crate::tree::names;
 use highwater_base::planted::{Bug, active};
 use highwater_sqlite::capture::{key_flag, quoted};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// The commits of one database that a cut has preceded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,13 +29,6 @@ pub(crate) struct Provisional {
     pub commits: Vec<Unsent>,
     /// What leads back to the state before it.
     pub undo: Vec<Change>,
-}
-
-/// Where the databases of a directory end. One that was never added has no commit.
-#[derive(Debug, Clone, Default)]
-pub struct LastCommits {
-    /// The number and the time of each. `None` if they are unknown.
-    databases: BTreeMap<Name, Option<(u64, u64)>>,
 }
 
 /// What a reader does about the cuts whose commits are missing.
@@ -68,33 +62,6 @@ impl Provisional {
         let commits = self.commits.iter().cloned().map(Change::Awaits);
         let undo = self.undo.iter().map(|change| Change::Undo(Box::new(change.clone())));
         std::iter::once(Change::Provisional(self.since_ms)).chain(commits).chain(undo)
-    }
-}
-
-impl LastCommits {
-    /// `database` is a relative path. Without a time, its commit counts as later than every file.
-    pub fn add(&mut self, database: &str, number: u64, time_ms: Option<u64>) {
-        let time_ms = if number == 0 { 0 } else { time_ms.unwrap_or(u64::MAX) };
-        self.databases.extend(Name::parse(database.as_bytes()).map(|name| (name, Some((number, time_ms)))));
-    }
-
-    /// Has no cut undone for this database, which is unreadable or unwanted.
-    pub fn leave_out(&mut self, database: &str) {
-        self.databases.extend(Name::parse(database.as_bytes()).map(|name| (name, None)));
-    }
-
-    /// No commit is later.
-    #[must_use]
-    pub fn latest_ms(&self) -> u64 {
-        self.times().map(|(_, time_ms)| time_ms).max().unwrap_or(0)
-    }
-
-    fn times(&self) -> impl Iterator<Item = (&Name, u64)> {
-        self.databases.iter().filter_map(|(name, last)| Some((name, last.as_ref()?.1)))
-    }
-
-    fn number(&self, database: &Name) -> Option<u64> {
-        self.databases.get(database).map_or(Some(0), |last| last.map(|(number, _)| number))
     }
 }
 
@@ -135,10 +102,10 @@ impl Catalog {
     /// `None` if these databases fit the last cut.
     pub fn resolve<'a>(&'a self, last: &'a LastCommits, now_ms: u64) -> Option<Resolution> {
         // A new database under a deleted name is in no restore yet, whatever its stream has.
-        let is_deleted = |name| self.deleted_databases.contains_key(name);
+        let is_deleted = |name: &Name| self.deleted_databases.contains_key(name);
         let is_missing = |it: &&'a Unsent| {
             let range = it.stored..it.needed;
-            last.number(&it.database).is_some_and(|number| range.contains(&number) || is_deleted(&it.database))
+            last.number(it.database.bytes()).is_some_and(|number| range.contains(&number) || is_deleted(&it.database))
         };
         // A cut names every commit that was unsent, so it also speaks for those before it.
         let cuts = Vec::from_iter(
@@ -147,7 +114,7 @@ impl Catalog {
         let first = cuts.last().filter(|_| !active(Bug::FilesKeepProvisional))?;
         let undo = cuts.iter().flat_map(|cut| &cut.undo);
         // A reader has chosen its databases by now, so none that a file has displaced can return.
-        let is_undone = last.times().all(|(name, time_ms)| time_ms <= first.since_ms || is_deleted(name))
+        let is_undone = last.later_than(first.since_ms).filter_map(Name::parse).all(|name| is_deleted(&name))
             && !undo.clone().any(|change| matches!(change, Change::ForgetDeletion(_)));
         let file = |entry: Option<&'a Entry>| entry.map(|it| &it.content).filter(|it| it.kind() != Kind::Directory);
         let files = undo.clone().filter_map(|change| match change {
@@ -157,8 +124,8 @@ impl Catalog {
             _ => None,
         });
         let databases = cuts.iter().flat_map(|cut| &cut.commits).map(|it| &it.database);
-        let hidden =
-            databases.filter(|name| self.entries.contains_key(name) && last.number(name) > Some(0) && !is_undone);
+        let hidden = databases
+            .filter(|name| self.entries.contains_key(name) && last.number(name.bytes()) > Some(0) && !is_undone);
         let changes = std::iter::once(Change::Confirm(0)).chain(undo.filter(|_| is_undone).cloned()).collect();
         // The later files keep a time of their own, at which a restore can ask for them by name.
         let cut = Cut::at(now_ms.max(self.time_ms + 1), changes);
@@ -175,7 +142,11 @@ impl Catalog {
 impl Resolution {
     /// Names the files that it concerns, and the way to their other versions.
     pub fn report(&self, url: &str) {
-        let Some((databases, files)) = list(&self.databases).zip(list(&self.files)) else { return };
+        if self.files.is_empty() {
+            return;
+        }
+        let [databases, files] =
+            [&self.databases, &self.files].map(|all| names(&Vec::from_iter(all.iter().map(Name::to_string))));
         let (flags, url) = (format!("--at {}{}", show_time(self.other_ms), key_flag(url)), quoted(url));
         if self.is_undone {
             let example = quoted(self.files.first().map(Name::to_string).unwrap_or_default());

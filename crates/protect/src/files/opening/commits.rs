@@ -2,8 +2,8 @@
 
 use super::Opening;
 use crate::error::Result;
+use crate::files::last_commits::LastCommits;
 use crate::files::local::plan::Origin;
-use crate::files::provisional::LastCommits;
 use crate::files::system::now_ms;
 use crate::member::Database;
 use std::sync::Arc;

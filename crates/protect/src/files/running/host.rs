@@ -1,7 +1,7 @@
 //! Gives the cuts the real directory, databases and store.
 
 use super::reader::OsReader;
-use super::shared::{Members, Membership, Shared, last_commits};
+use super::shared::{Members, Membership, Shared};
 use crate::config::FilesConfig;
 use crate::error::{Error, Result};
 use crate::files::catalog::{Catalog, Change, Cut};
@@ -10,6 +10,7 @@ use crate::files::entry::{Content, Stat};
 use crate::files::name::Name;
 use crate::files::provisional::Unsent;
 use crate::files::store::writer::Writer;
+use crate::files::stream_ends::last_commits;
 use crate::files::summary::Summary;
 use crate::files::system::now_ms;
 use crate::member::Database;
@@ -138,7 +139,7 @@ impl Host for OsHost {
     }
 
     fn last_commits(&self, databases: BTreeSet<&Name>) -> BTreeMap<Name, u64> {
-        last_commits(&*self.members, &databases)
+        last_commits(|| self.members.all(), &databases)
     }
 
     fn stat(&mut self, name: &Name) -> io::Result<Option<Stat>> {

@@ -14,7 +14,6 @@ mod shared;
 mod syncing;
 mod upkeep;
 
-pub(super) use shared::last_commits;
 pub(crate) use shared::{Members, Membership};
 
 use crate::error::{Error, Result};

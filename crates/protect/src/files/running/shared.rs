@@ -7,7 +7,6 @@ use crate::error::Error;
 use crate::files::barrier::Barrier;
 use crate::files::local::folder::{Folder, Status, needs_repair};
 use crate::files::local::mappings::Mapping;
-use crate::files::name::Name;
 use crate::files::store::writer::Lease;
 use crate::files::summary::Summary;
 use crate::member::Database;
@@ -16,7 +15,7 @@ use highwater_base::Lock as _;
 use highwater_client::code::Code;
 use highwater_client::snapshot::ChunkId;
 use highwater_sqlite::capture::{Condition, Options};
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
@@ -36,18 +35,6 @@ pub(crate) trait Members: Send + Sync {
     fn while_unchanged(&self, action: &mut dyn FnMut());
     /// Stops the program.
     fn fail(&self, error: Error);
-}
-
-/// Where the streams of these databases end, except for those that are no members.
-pub(in crate::files) fn last_commits(members: &dyn Members, databases: &BTreeSet<&Name>) -> BTreeMap<Name, u64> {
-    if databases.is_empty() {
-        return BTreeMap::new();
-    }
-    let names = BTreeMap::from_iter(databases.iter().map(|name| (name.bytes(), *name)));
-    let last = |it: Arc<Database>| {
-        Some(((*names.get(it.name.relative.as_bytes())?).clone(), it.capture.acknowledged_commit()))
-    };
-    members.all().into_iter().filter_map(last).collect()
 }
 
 pub(crate) struct Membership {

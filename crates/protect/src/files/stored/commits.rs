@@ -1,8 +1,8 @@
 //! The commands' part of invariant 14: no result has a file that follows a commit which its database lacks.
 
 use super::Stored;
+use crate::files::last_commits::LastCommits;
 use crate::files::name::Name;
-use crate::files::provisional::LastCommits;
 use crate::files::system::now_ms;
 
 impl Stored {

@@ -288,10 +288,10 @@ impl Wait<'_> {
         let (mut bytes, mut measured_at, mut progressed_at) = (u64::MAX, Instant::now(), Instant::now());
         loop {
             let Some(lists) = self.barrier.watched.locked().1.unsent_commits(self.ticket) else { return true };
-            let names = lists.iter().flat_map(|(_, commits)| commits.iter().map(|it| &it.database)).collect();
+            let names = lists.iter().flat_map(|cut| cut.commits.iter().map(|it| &it.database)).collect();
             let last = last_commits(members, &names);
-            if let Some((ticket, _)) = lists.iter().rfind(|(_, it)| are_stored(it, |name| last.get(name).copied())) {
-                self.barrier.watched.locked().1.note_sent(*ticket);
+            if let Some(sent) = lists.iter().rfind(|cut| are_stored(&cut.commits, |name| last.get(name).copied())) {
+                self.barrier.watched.locked().1.note_sent(sent.first_ticket);
                 return true;
             }
             if measured_at.elapsed() >= WAIT_POLL {

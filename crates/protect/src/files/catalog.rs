@@ -194,8 +194,16 @@ impl Catalog {
             Change::WholeEntry(name, entry) => _ = self.whole.get_or_insert_default().entries.insert(name, entry),
             Change::Confirm(left) => _ = self.provisional.drain(..self.provisional.len().saturating_sub(left as usize)),
             Change::Provisional(since_ms) => self.provisional.push_back(Provisional { since_ms, ..Default::default() }),
-            Change::Awaits(commits) => _ = self.provisional.back_mut().map(|last| last.commits.push(commits)),
-            Change::Undo(change) => _ = self.provisional.back_mut().map(|last| last.undo.push(*change)),
+            Change::Awaits(commits) => {
+                if let Some(last) = self.provisional.back_mut() {
+                    last.commits.push(commits);
+                }
+            }
+            Change::Undo(change) => {
+                if let Some(last) = self.provisional.back_mut() {
+                    last.undo.push(*change);
+                }
+            }
         }
     }
 

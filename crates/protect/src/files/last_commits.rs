@@ -5,15 +5,21 @@ use std::collections::BTreeMap;
 /// Where the databases of a directory end. One that was never added has no commit.
 #[derive(Debug, Clone, Default)]
 pub struct LastCommits {
-    /// The number and the time of each, by its relative path. `None` if they are unknown.
-    databases: BTreeMap<Vec<u8>, Option<(u64, u64)>>,
+    /// By their relative paths. `None` if the commit is unknown.
+    databases: BTreeMap<Vec<u8>, Option<Commit>>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Commit {
+    number: u64,
+    time_ms: u64,
 }
 
 impl LastCommits {
     /// `database` is a relative path. Without a time, its commit counts as later than every file.
     pub fn add(&mut self, database: &str, number: u64, time_ms: Option<u64>) {
         let time_ms = if number == 0 { 0 } else { time_ms.unwrap_or(u64::MAX) };
-        self.databases.insert(database.into(), Some((number, time_ms)));
+        self.databases.insert(database.into(), Some(Commit { number, time_ms }));
     }
 
     /// Has no cut undone for this database, which is unreadable or unwanted.
@@ -24,16 +30,16 @@ impl LastCommits {
     /// No commit is later.
     #[must_use]
     pub fn latest_ms(&self) -> u64 {
-        self.databases.values().flatten().map(|(_, time_ms)| *time_ms).max().unwrap_or(0)
+        self.databases.values().flatten().map(|last| last.time_ms).max().unwrap_or(0)
     }
 
     /// The databases that have a commit after this time.
     pub(super) fn later_than(&self, since_ms: u64) -> impl Iterator<Item = &[u8]> {
-        let later = self.databases.iter().filter(move |(_, last)| last.is_some_and(|(_, time_ms)| time_ms > since_ms));
+        let later = self.databases.iter().filter(move |(_, last)| last.is_some_and(|last| last.time_ms > since_ms));
         later.map(|(database, _)| &database[..])
     }
 
     pub(super) fn number(&self, database: &[u8]) -> Option<u64> {
-        self.databases.get(database).map_or(Some(0), |last| last.map(|(number, _)| number))
+        self.databases.get(database).map_or(Some(0), |last| last.map(|last| last.number))
     }
 }

@@ -33,10 +33,13 @@ impl<H: Host> Cutter<H> {
     pub fn note_stored_commits(&mut self) {
         if self.has_unsent {
             let lists = self.host.inbox(|inbox| inbox.unsent.clone());
-            let last = self.host.last_commits(lists.iter().flat_map(|(_, it)| &**it).map(|it| &it.database).collect());
-            let sent = lists.iter().rfind(|(_, commits)| are_stored(commits, |name| last.get(name).copied()));
+            let last =
+                self.host.last_commits(lists.iter().flat_map(|cut| &*cut.commits).map(|it| &it.database).collect());
+            let sent = lists.iter().rfind(|cut| are_stored(&cut.commits, |name| last.get(name).copied()));
             self.has_unsent = self.host.inbox(|inbox| {
-                sent.inspect(|(ticket, _)| inbox.note_sent(*ticket));
+                if let Some(sent) = sent {
+                    inbox.note_sent(sent.first_ticket);
+                }
                 !inbox.unsent.is_empty()
             });
         }

@@ -38,6 +38,7 @@ pub(crate) trait Host {
     /// Adds every event so far first.
     fn inbox<T>(&mut self, use_it: impl FnOnce(&mut Inbox) -> T) -> T;
 
+    /// While the program is stopped, it waits only briefly, and may then be incomplete.
     fn note(&mut self) -> Note<Self::Commits>;
     /// Lets the replicators send these.
     fn release(&mut self, commits: &Self::Commits);

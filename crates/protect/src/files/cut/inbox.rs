@@ -30,6 +30,14 @@ impl Events {
     }
 }
 
+/// The commits of a stored cut, which may not be stored themselves.
+#[derive(Debug, Clone)]
+pub(crate) struct CutCommits {
+    /// No earlier ticket waits for them.
+    pub first_ticket: u64,
+    pub commits: Arc<[Unsent]>,
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
     pub events: Events,
@@ -50,8 +58,8 @@ pub(crate) struct Inbox {
     pub(super) stored_pass: u64,
     /// It also has the deletions.
     pub(super) covered_pass: u64,
-    /// The commits of the last cuts that may not be stored, each with the first ticket that waits for them.
-    pub(super) unsent: VecDeque<(u64, Arc<[Unsent]>)>,
+    /// The oldest comes first.
+    pub(super) unsent: VecDeque<CutCommits>,
     /// When the directory was last known to have nothing that the catalog lacks.
     pub(super) equal_ms: u64,
 }
@@ -120,15 +128,15 @@ impl Inbox {
 
     /// Invariant 14: a ticket that is covered also needs one of these two lists of commits, if there are any. The first is
     /// that of its own cut, which may wait for a database that has left. The other is the latest.
-    pub fn unsent_commits(&self, ticket: u64) -> Option<[(u64, Arc<[Unsent]>); 2]> {
-        let own = self.unsent.partition_point(|(first_ticket, _)| *first_ticket <= ticket).checked_sub(1)?;
+    pub fn unsent_commits(&self, ticket: u64) -> Option<[CutCommits; 2]> {
+        let own = self.unsent.partition_point(|cut| cut.first_ticket <= ticket).checked_sub(1)?;
         let lists = [self.unsent[own].clone(), self.unsent.back()?.clone()];
         (!active(Bug::FilesConfirmProvisional)).then_some(lists)
     }
 
     /// Notes that the streams have the commits for which this ticket was the first to wait.
     pub fn note_sent(&mut self, first_ticket: u64) {
-        self.unsent.retain(|(other, _)| *other > first_ticket);
+        self.unsent.retain(|cut| cut.first_ticket > first_ticket);
     }
 
     /// Notes a stored cut. Even without a change it has commits to wait for: the program may have imported a file, and
@@ -137,7 +145,7 @@ impl Inbox {
         if unsent.is_empty() {
             self.unsent.clear();
         } else if stored_pass > self.stored_pass {
-            self.unsent.push_back((self.stored_pass + 1, unsent.into()));
+            self.unsent.push_back(CutCommits { first_ticket: self.stored_pass + 1, commits: unsent.into() });
         }
         self.stored_pass = self.stored_pass.max(stored_pass);
     }

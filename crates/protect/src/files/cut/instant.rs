@@ -50,9 +50,13 @@ impl<H: Host> Cutter<H> {
         self.draft.marked.append(&mut self.pending.unsettled);
         let began_ms = self.host.reader().now_ms();
         let (mut notes, mut passes, mut stored_pass) = (0, 0, 0);
+        let mut keeps_pause = false;
         loop {
-            // A stopped program may hold a lock that the note waits for.
-            self.host.reader().resume();
+            let is_noted_in_pause = std::mem::take(&mut keeps_pause);
+            // A stopped program may hold a lock that keeps the note from being complete.
+            if !is_noted_in_pause {
+                self.host.reader().resume();
+            }
             let (mut note, time_ms) = (self.host.note(), self.host.reader().now_ms());
             notes += 1;
             self.draft.vanished.clear();
@@ -75,15 +79,14 @@ impl<H: Host> Cutter<H> {
                 if !may_end && !active(Bug::FilesCutOnce) {
                     continue;
                 }
-                let needed = match (pass.is_paused, has_changed && !active(Bug::FilesCutOnce)) {
-                    (false, true) => self.find_needed_commits(&mut note, is_late),
-                    // A stopped program may hold a lock that the look at its commits waits for.
-                    (is_paused, _) => {
-                        if is_paused {
-                            self.mark_vanished(&note);
-                        }
-                        Some(note.commits.clone())
-                    }
+                let may_be_outrun = has_changed && !active(Bug::FilesCutOnce);
+                let later = may_be_outrun.then(|| self.host.note_if_later(&note.commits)).flatten();
+                // A stopped program cannot outrun the next note.
+                keeps_pause = pass.is_paused && !is_noted_in_pause && later.as_ref().is_some_and(|it| it.is_complete);
+                let needed = match later {
+                    _ if keeps_pause => None,
+                    Some(later) => self.find_needed_commits(&mut note, later, is_late),
+                    None => Some(note.commits.clone()),
                 };
                 let Some(needed) = needed else { break };
                 return Ok(Instant { note, needed, noted_pass, time_ms, stored_pass });
@@ -92,8 +95,12 @@ impl<H: Host> Cutter<H> {
     }
 
     /// Invariant 14: the commits that may precede the files which were read after the note. `None` calls for a new note.
-    fn find_needed_commits(&mut self, note: &mut Note<H::Commits>, is_late: bool) -> Option<H::Commits> {
-        let Some(later) = self.host.note_if_later(&note.commits) else { return Some(note.commits.clone()) };
+    fn find_needed_commits(
+        &mut self,
+        note: &mut Note<H::Commits>,
+        later: Note<H::Commits>,
+        is_late: bool,
+    ) -> Option<H::Commits> {
         // Responses wait for a complete note anyway.
         let is_outrun = note.is_complete && !active(Bug::FilesIgnoreLaterCommits);
         // Neither version of a replaced file is known to fit the noted commits.

@@ -22,10 +22,12 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// A ticket would lock a database that was written this recently, and is still being created.
 const CREATION_GAP: Duration = Duration::from_millis(100);
+/// A stopped program may hold a lock that a note waits for, and stays stopped meanwhile.
+const PAUSED_NOTE_MAX: Duration = Duration::from_millis(250);
 
 pub(super) struct OsHost {
     pub shared: Arc<Shared>,
@@ -86,11 +88,16 @@ impl Host for OsHost {
         let tickets = Vec::from_iter(
             awake.iter().map(|it| self.may_take_ticket(it).then(|| it.capture.ticket_without_response())),
         );
+        let deadline = self.reader.is_paused().then(|| Instant::now() + PAUSED_NOTE_MAX);
+        let await_logged = |Database { capture, .. }: &Database, ticket| match deadline {
+            Some(deadline) => capture.await_logged_until(ticket, deadline),
+            None => capture.await_logged(ticket),
+        };
         // As a file, such a database would displace the one that had its name, whose rows may be nowhere else yet.
         let mut databases = BTreeSet::from_iter(postponed.iter().filter_map(|it| name_of(it)));
         let mut is_complete = !is_failing && postponed.is_empty();
         for (database, ticket) in awake.iter().zip(tickets) {
-            let is_logged = !is_failing && ticket.is_some_and(|ticket| database.capture.await_logged(ticket));
+            let is_logged = !is_failing && ticket.is_some_and(|ticket| await_logged(database, ticket));
             if !is_logged {
                 is_complete = false;
                 databases.extend(name_of(&database.name.file));

@@ -29,6 +29,10 @@ impl OsReader {
     pub fn new(shared: &Arc<Shared>, writer: &Arc<Writer>) -> Self {
         Self { shared: shared.clone(), writer: writer.clone(), lease: writer.lease(), pause: None }
     }
+
+    pub fn is_paused(&self) -> bool {
+        self.pause.is_some()
+    }
 }
 
 impl Reader for OsReader {

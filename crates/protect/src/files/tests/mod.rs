@@ -7,7 +7,7 @@ mod program;
 mod world;
 
 use highwater_base::planted::{Bug, plant};
-use world::{Violation, simulate};
+use world::{Violation, pauses_beside_commits, simulate};
 
 const SEEDS: u64 = 150;
 
@@ -17,6 +17,13 @@ fn every_crash_point_restores_what_was_confirmed() {
     let points = (0..seeds).map(|seed| simulate(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation:?}")));
     assert!(points.sum::<u64>() > 20 * seeds);
     assert_eq!(simulate(0), simulate(0));
+}
+
+#[test]
+fn a_paused_read_is_stored_with_the_commits_before_the_pause() {
+    for seed in (0..).filter(|seed| pauses_beside_commits(*seed)).take(5) {
+        assert_eq!(simulate(seed).err(), None, "seed {seed}");
+    }
 }
 
 #[test]

@@ -134,13 +134,18 @@ fn compact(number: u64, bytes: usize) -> Vec<Step> {
     steps
 }
 
+pub(super) const BUSY_TASKS: u64 = 6;
+/// Its store calls for a pause, which its commits must not slip past.
+pub(super) const STORE_AND_COMMITS: u64 = 4;
+
 /// One turn of a task that never pauses.
 pub(super) fn busy(task: u64, version: u64) -> Vec<Step> {
-    match task % 5 {
+    match task % BUSY_TASKS {
         0 => update("index", 2, version),
         1 => update("large-index", 4, version),
         2 => vec![Step::Append(name("journal"), b"\0")],
         3 => vec![Step::MoveCursor],
+        STORE_AND_COMMITS => [update("index", 2, version), vec![Step::MoveCursor; 4]].concat(),
         _ => ["first", "second"].map(|file| Step::Write(name(file), version, SMALL_BYTES)).into(),
     }
 }

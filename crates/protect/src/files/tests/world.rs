@@ -22,7 +22,6 @@ use std::cell::{RefCell, RefMut};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::{self, ErrorKind};
 use std::rc::Rc;
-use std::sync::Arc;
 
 const CUTS: usize = 40;
 /// Of each worker. The program runs during every scan, so with frequent overflows its tree would grow exponentially.
@@ -126,6 +125,7 @@ struct World {
     is_protected: bool,
     setting: Setting,
     is_suspended: bool,
+    notes_in_pause: u32,
     /// Until then, a task of the program writes between any two calls.
     busy_until_ms: u64,
     /// So many of the next notes fall within the life of a file and its row.
@@ -164,6 +164,7 @@ impl World {
             is_protected: true,
             setting: Setting::draw(SplitMix::new(!seed)),
             is_suspended: false,
+            notes_in_pause: 0,
             busy_until_ms: 0,
             brief_files: 0,
             held: Vec::new(),
@@ -219,8 +220,9 @@ impl World {
 
     /// Whether the gate has no file left to wait for.
     fn passes(&self, ticket: u64) -> bool {
-        let is_stored = |(_, commits): &(u64, Arc<[_]>)| are_stored(commits, |_| Some(self.sent as u64));
-        self.inbox.covers(ticket) && self.inbox.unsent_commits(ticket).is_none_or(|it| it.iter().any(is_stored))
+        let lists = self.inbox.unsent_commits(ticket);
+        let is_stored = |commits| are_stored(commits, |_| Some(self.sent as u64));
+        self.inbox.covers(ticket) && lists.as_ref().is_none_or(|it| it.iter().any(|cut| is_stored(&cut.commits)))
     }
 
     fn perform(&mut self, step: Step) {
@@ -359,6 +361,12 @@ impl World {
     }
 }
 
+/// Whether this seed pauses a program that also commits all the time.
+pub(super) fn pauses_beside_commits(seed: u64) -> bool {
+    let Setting { may_pause, busy_task, .. } = World::new(seed).setting;
+    may_pause && busy_task.is_some_and(|task| task % program::BUSY_TASKS == program::STORE_AND_COMMITS)
+}
+
 /// Returns the number of crash points.
 pub(super) fn simulate(seed: u64) -> Result<u64, BTreeSet<Violation>> {
     let mut cutter = Cutter::new(World::new(seed), Catalog::default(), Known::default(), LARGE_BYTES as u64 - 1);
@@ -383,6 +391,11 @@ pub(super) fn simulate(seed: u64) -> Result<u64, BTreeSet<Violation>> {
     run(&mut cutter, 4);
     cutter.host.pace = [4, 10, 15][seed as usize % 3];
     run(&mut cutter, CUTS / 8);
+    if pauses_beside_commits(seed) {
+        // The other requests would keep some file pending, and such a state promises no order.
+        cutter.host.pace = 0;
+        run(&mut cutter, 2);
+    }
     cutter.host.busy_until_ms = cutter.host.setting.busy_task.map_or(0, |_| cutter.host.now_ms + BUSY_MS);
     run(&mut cutter, CUTS - CUTS / 8);
     cutter.host.busy_until_ms = 0;

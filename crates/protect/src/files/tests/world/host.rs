@@ -15,6 +15,9 @@ use std::io;
 use std::ops::Range;
 use std::rc::Rc;
 
+/// One finds a later commit, one takes it, and one checks that.
+const NOTES_IN_PAUSE_MAX: u32 = 3;
+
 pub(super) enum Pin {
     Copy(Vec<u8>),
     Open(Rc<RefCell<Vec<u8>>>),
@@ -40,6 +43,11 @@ impl Pinned for Pin {
 }
 
 impl World {
+    fn note_in_pause(&mut self) {
+        self.notes_in_pause += u32::from(self.is_suspended);
+        self.require(self.notes_in_pause <= NOTES_IN_PAUSE_MAX, Violation::LeftStopped);
+    }
+
     fn cross_link(&mut self) {
         self.require(!self.is_suspended, Violation::LeftStopped);
         (0..self.setting.link_steps).for_each(|_| self.advance());
@@ -82,6 +90,7 @@ impl Reader for World {
 
     fn resume(&mut self) {
         self.is_suspended = false;
+        self.notes_in_pause = 0;
     }
 
     fn is_stored(&self, hash: Hash) -> bool {
@@ -129,7 +138,7 @@ impl Host for World {
     }
 
     fn note(&mut self) -> Note<usize> {
-        self.require(!self.is_suspended, Violation::LeftStopped);
+        self.note_in_pause();
         self.advance();
         self.brief_files = self.brief_files.saturating_sub(1);
         let [before, after] = if self.brief_files > 0 { brief_file(self.brief_files) } else { Default::default() };
@@ -159,7 +168,7 @@ impl Host for World {
     }
 
     fn note_if_later(&mut self, commit: &usize) -> Option<Note<usize>> {
-        self.require(!self.is_suspended, Violation::LeftStopped);
+        self.note_in_pause();
         self.advance();
         let (databases, commits) = (self.databases.clone(), self.commits.len() - 1);
         (commits > *commit).then(|| Note {

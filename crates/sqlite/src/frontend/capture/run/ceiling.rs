@@ -15,8 +15,13 @@ impl Capture {
     /// Waits until the mirror has the ticket's commits. `false` if capture has paused or stopped.
     #[must_use]
     pub fn await_logged(&self, ticket: u64) -> bool {
-        let started = Instant::now();
-        let mut worked_at = started;
+        self.await_logged_until(ticket, Instant::now() + LOG_TIMEOUT)
+    }
+
+    /// Like [`Self::await_logged`], and also `false` after `deadline`.
+    #[must_use]
+    pub fn await_logged_until(&self, ticket: u64, deadline: Instant) -> bool {
+        let mut worked_at = Instant::now();
         loop {
             let queue = lock(&self.shared.queue);
             let progress = self.local_progress(&queue);
@@ -26,7 +31,7 @@ impl Capture {
             if progress.logged_ticket >= ticket {
                 return !progress.is_stopped;
             }
-            if progress.is_stopped || worked_at.elapsed() >= PAUSED || started.elapsed() >= LOG_TIMEOUT {
+            if progress.is_stopped || worked_at.elapsed() >= PAUSED || Instant::now() >= deadline {
                 return false;
             }
             drop(self.shared.logged.wait_timeout(queue, LOG_POLL));

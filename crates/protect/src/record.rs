@@ -15,6 +15,8 @@ use std::time::{Duration, UNIX_EPOCH};
 
 /// The member that stands for the catalog of the other files.
 pub const FILES: &str = "";
+/// Stands for the old URL of a move while a server's backup is restored to a new one.
+pub const FROM_BACKUP: &str = "a backup";
 
 /// The record at `url`. It is empty if it is damaged, or the key may not read it.
 /// # Errors
@@ -93,8 +95,15 @@ pub fn unfinished_rollback(url: &str, record: &WriterRecord) -> Option<Condition
 #[must_use]
 pub fn unfinished_move(url: &str, record: &WriterRecord) -> Option<String> {
     let from = record.moving_from.as_ref()?;
+    if from == FROM_BACKUP {
+        return Some(format!(
+            "the restore of a backup to {url} has not finished, so data may be missing here. Repeat the interrupted \
+             `highwater restore` with another name for --into"
+        ));
+    }
     Some(format!(
-        "the move from {from} to {url} has not finished, so data may be missing here. Repeat the interrupted `highwater db move`"
+        "the move from {from} to {url} has not finished, so data may be missing here. Repeat the interrupted \
+         `highwater db move`, or go on with the old URL if that is still open"
     ))
 }
 

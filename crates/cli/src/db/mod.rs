@@ -22,7 +22,7 @@ pub(crate) mod held_push;
 mod history;
 mod holder;
 mod last_commits;
-mod list;
+pub(crate) mod list;
 mod local;
 pub(crate) mod ls;
 mod oldest;

@@ -13,8 +13,7 @@ const ROLLBACK_ATTEMPTS_MAX: usize = 2;
 pub(super) fn refuse_during_move(url: &str, record: &WriterRecord, config: &Config) -> Result<()> {
     match unfinished_move(url, record) {
         Some(text) if !config.options.adopt && config.if_empty != IfEmpty::Start => Err(Error::EmptyStart(format!(
-            "{text}, or go on with the old URL if that is still open. To begin with only what has arrived, start once \
-             with --start-empty"
+            "{text}. To begin with only what has arrived, start once with --start-empty"
         ))),
         _ => Ok(()),
     }

@@ -1,5 +1,6 @@
 //! `highwater restore --database` with the path of a protected directory.
 
+use super::unfinished::Unfinished;
 use super::{Rebuild, Rebuilt, disk, push};
 use crate::exit::{self, Status};
 use crate::restore::arguments::RestoreArguments;
@@ -34,6 +35,7 @@ pub(super) fn members(directory: &str, scratch: &Path, arguments: &RestoreArgume
 pub(super) fn run(directory: &str, members: &[String], scratch: &Path, arguments: &RestoreArguments) -> Result<()> {
     let mut pages = Vec::new();
     let mut lacking = Vec::new();
+    let unfinished = Unfinished::begin(arguments)?;
     for member in members {
         match restore((directory, member), None, scratch, arguments) {
             Ok((page, losses)) => {
@@ -43,6 +45,7 @@ pub(super) fn run(directory: &str, members: &[String], scratch: &Path, arguments
             Err(error) => lacking.push(format!("{member} is not restored: {error:#}")),
         }
     }
+    unfinished.finish()?;
     if pages.is_empty() {
         return Err(exit::with(Status::Failed, lacking.join("\n")));
     }

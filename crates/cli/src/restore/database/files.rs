@@ -1,5 +1,6 @@
 //! `highwater restore --database` with the path of a directory whose files are protected.
 
+use super::unfinished::Unfinished;
 use super::{Rebuild, RestoreArguments, Source, TemporaryServer, directory, item};
 use crate::db::files::{options, print_problems};
 use crate::{addresses, output};
@@ -43,6 +44,7 @@ impl Files {
         members.retain(|member| !stored.is_deleted(&file_name(member)));
         let url = arguments.into.as_ref().map(|into| addresses::stream_url(into, arguments.url.trim_end_matches('/')));
         let copying = url.map(|url| stored.begin_copy(&url)).transpose().context("nothing was restored")?;
+        let unfinished = Unfinished::begin(arguments)?;
         let (mut pages, mut commits) = (Vec::new(), LastCommits::default());
         for member in &members {
             commits.leave_out(&file_name(member));
@@ -58,6 +60,7 @@ impl Files {
         if let Some(copying) = copying {
             copying.finish(&stored).context("the other files were not restored")?;
         }
+        unfinished.finish()?;
         if let Some(root) = &arguments.to {
             let databases = Vec::from_iter(members.iter().map(|member| file_name(member)));
             let report = stored.restore(root, Path::new(""), &Vec::from_iter(databases.iter().map(String::as_str)))?;

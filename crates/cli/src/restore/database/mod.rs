@@ -3,6 +3,7 @@
 mod directory;
 mod files;
 mod later;
+mod unfinished;
 
 use super::arguments::RestoreArguments;
 use super::item::{self, REPEATABLE, SCRATCH_PREFIX};

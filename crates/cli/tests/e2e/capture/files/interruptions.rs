@@ -301,3 +301,31 @@ fn rollback_covers_a_database_that_is_created_at_its_prompt() {
     place.run("db restore URL copy/").ok();
     assert_eq!((state(&place, "copy").as_str(), place.path("copy/late.db").exists()), (EARLIER, false));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn no_program_starts_on_a_part_of_a_restored_backup() {
+    for flags in ["--files", ""] {
+        let place = Place::new(Kind::Server);
+        write(&place, "data/page", "stored");
+        stock_write(&place.path("data/a.db"), CREATE);
+        place.sql(&format!("URL data/ {flags}"), "data/app.db", CREATE).ok();
+        place.run(&format!("backup {} backup", place.server_url)).ok();
+
+        place.link.refuses_commits.store(true, SeqCst);
+        let mut command = place.command("restore backup --database apps/app --into apps/app-2");
+        let mut restore =
+            command.env("TMPDIR", place.path("")).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        wait_for("the first database", || (place.run("db verify URL-2/a.db").status == 0).then_some(()));
+        restore.kill().unwrap();
+        restore.wait().unwrap();
+        place.link.refuses_commits.store(false, SeqCst);
+        place.run("protect URL-2 part/ -- true").fails(3, &["restore of a backup", "has not finished"]);
+
+        place.run("restore backup --database apps/app --into apps/app-3").ok();
+        assert_eq!(place.sql("URL-3 whole/", "whole/app.db", ROWS).ok(), "1\n");
+        // A name that is in use stays usable.
+        assert_ne!(place.run("restore backup --database apps/app --into apps/app-3").status, 0);
+        place.run("protect URL-3 whole/ -- true").ok();
+    }
+}

@@ -354,8 +354,14 @@ impl Ownership {
     /// again, unless a program has run here without its data.
     pub fn refuse_if_overtaken(&self) -> Result<()> {
         let state = self.state.locked();
-        let is_overtaken = state.is_empty() && self.last_record().is_some_and(|record| state.is_overtaken(&record));
-        if is_overtaken { Err(self.overtaken()) } else { Ok(()) }
+        if !state.is_empty() {
+            return Ok(());
+        }
+        match record_at(&self.url, &self.options)?.read() {
+            Ok(record) if state.is_overtaken(&record) => Err(self.overtaken()),
+            Ok(_) => Ok(()),
+            Err(error) => self.unless_optional(error.into(), false),
+        }
     }
 
     fn overtaken(&self) -> Error {

@@ -2,7 +2,6 @@
 
 use super::names::stream_url;
 use super::{connect_options, holder, list};
-use crate::exit;
 use anyhow::Result;
 use highwater_api::databases::Point;
 use highwater_client::Nodes;
@@ -19,15 +18,21 @@ pub(super) fn read(url: &str, nodes: Option<&Nodes>) -> Result<LastCommits> {
         match database.contents.as_ref().map(|contents| &contents.last) {
             None => commits.leave_out(name),
             Some(None) => {}
-            Some(Some(Point { commit, time_ms: Some(time_ms) })) => commits.add(name, *commit, Some(*time_ms)),
-            // A description does not reach the start of a large commit.
-            Some(Some(_)) => {
-                let history =
-                    restore::history(&stream_url(url, name), connect_options(nodes), Until::END, 0, &mut |_| ());
-                let last = history.map_err(exit::of)?.last;
-                commits.add(name, last.lsn, last.time.map(|time| time.0));
+            // Without its time, the files stay as they are, with a warning.
+            Some(Some(last)) => {
+                commits.add(name, last.commit, time_ms(&stream_url(url, name), last, nodes).ok().flatten())
             }
         }
     }
     Ok(commits)
+}
+
+/// The time of the `last` commit of the database at `url`.
+pub(super) fn time_ms(url: &str, last: &Point, nodes: Option<&Nodes>) -> Result<Option<u64>> {
+    if last.time_ms.is_some() {
+        return Ok(last.time_ms);
+    }
+    // A description does not reach the start of a large commit.
+    let history = restore::history(url, connect_options(nodes), Until::END, 0, &mut |_| ())?;
+    Ok(history.last.time.map(|time| time.0))
 }

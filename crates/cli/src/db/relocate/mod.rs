@@ -130,7 +130,9 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
         }
     }
     for (one, copying) in catalogs.iter().zip(copyings).filter(|_| is_directory) {
-        copying.map(|copying| one.finish_files(copying)).transpose().with_context(|| unmoved_files(one))?;
+        if let Some(copying) = copying {
+            one.finish_files(copying).with_context(|| unmoved_files(one))?;
+        }
     }
     if is_reserved {
         for url in copied.keys() {

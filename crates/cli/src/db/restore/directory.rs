@@ -1,6 +1,6 @@
 //! Restores the selected databases and files of a directory, and reports what is missing.
 
-use super::members::Members;
+use super::members::{Commit, Members};
 use super::other_paths;
 use crate::db::failure::failure;
 use crate::db::names::stream_url;
@@ -77,7 +77,7 @@ pub(super) fn restore(
                 // It fails unless the folder is empty.
                 drop(new_folders.into_iter().try_for_each(std::fs::remove_dir));
             }
-            Ok((commit, time)) => {
+            Ok(Commit { number: commit, time }) => {
                 commits.add(name, commit, time.map(|time| time.0));
                 if json {
                     results.push(json!({ "path": file, "commit": commit }));

@@ -25,8 +25,11 @@ pub(super) struct Members<'a> {
     nodes: Option<&'a Nodes>,
 }
 
-/// The number of a commit, and its time.
-type Commit = (u64, Option<Millis>);
+/// The last commit that a restored database has.
+pub(super) struct Commit {
+    pub number: u64,
+    pub time: Option<Millis>,
+}
 
 impl<'a> Members<'a> {
     pub fn new(root: &Path, access: Option<DirectoryAccess>, nodes: Option<&'a Nodes>) -> Result<Self> {
@@ -79,7 +82,7 @@ impl<'a> Members<'a> {
             whole::hand_over(url, error, self.nodes);
         }
         let (restored, time) = restored?;
-        Ok((restored.lsn, time))
+        Ok(Commit { number: restored.lsn, time })
     }
 
     /// The commit, if an earlier restore has written exactly what this one would. It finishes that one.

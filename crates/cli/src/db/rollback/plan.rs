@@ -9,16 +9,15 @@ use crate::db::local::disk;
 use crate::db::renamed::old_names;
 use crate::db::selection::existed;
 use crate::db::subject::{Member, Subject};
-use crate::db::{connect_options, times};
+use crate::db::{last_commits, times};
 use crate::exit;
 use anyhow::{Context as _, Result};
 use highwater_base::{Clock as _, Millis};
 use highwater_client::{Nodes, Options};
 use highwater_disk::SystemClock;
 use highwater_protect::{counted, record};
-use highwater_sqlite::batch::Until;
 use highwater_sqlite::capture::{DirectoryStream, key_flag, quoted};
-use highwater_sqlite::restore::{self, RestoreMode};
+use highwater_sqlite::restore::RestoreMode;
 use highwater_sqlite::rollback::Rollback;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
@@ -211,12 +210,7 @@ impl<'a> Plan<'a> {
 
     fn last_commit_ms(&self, described: &Described, member: &Member) -> Result<Option<u64>> {
         let Some(last) = &described.get(member)?.1.last else { return Ok(None) };
-        if last.time_ms.is_some() {
-            return Ok(last.time_ms);
-        }
-        // A listing does not reach the start of a large commit.
-        let history = restore::history(&member.url, connect_options(self.nodes), Until::END, 0, &mut |_| ())?;
-        Ok(history.last.time.map(|time| time.0))
+        last_commits::time_ms(&member.url, last, self.nodes)
     }
 }
 

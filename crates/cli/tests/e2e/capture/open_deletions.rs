@@ -100,3 +100,51 @@ fn new_database_can_take_the_name_while_the_old_connection_is_idle() {
         assert_eq!(place.sql(&format!("URL data/ {flags}"), TENANT, super::site::ROWS).ok(), "7\n");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
+    let wal_orders: [&[&str]; 2] = [&["", "-wal", "-shm"], &["-wal", "-shm", ""]];
+    let cases = [
+        ("", "DELETE", &[""][..], true),
+        ("--files", "DELETE", &[""], false),
+        ("", "TRUNCATE", &[""], false),
+        ("", "MEMORY", &[""], true),
+        ("", "WAL", wal_orders[0], true),
+        ("--files", "WAL", wal_orders[1], true),
+        ("", "WAL", &[""], false),
+    ];
+    for (flags, mode, suffixes, is_replaced) in cases {
+        let (place, gated, open) = with_open_tenant(flags, mode);
+        unseen(&gated, || {
+            open.execute_batch(&insert(3)).unwrap();
+            delete_files(&place, suffixes);
+            if is_replaced {
+                create(&place, TENANT, 7);
+            }
+        });
+        confirm(&gated);
+        let last = place.run("db restore --detached URL/tenant/a.db last.db --json").json()["commit"].as_u64().unwrap();
+        let commit = last - u64::from(is_replaced);
+        assert_eq!(place.restored(&format!("URL/tenant/a.db --commit {commit}")), "1,2,3", "{mode} {suffixes:?}");
+        assert_eq!(place.restored("URL/tenant/a.db"), if is_replaced { "7" } else { "1,2,3" });
+        drop(open);
+        confirm(&gated);
+        gated.capture.stop();
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_that_another_database_has_used_is_not_read_for_the_deleted_one() {
+    let (place, gated, open) = with_open_tenant("", "WAL");
+    create(&place, "other.db", 7);
+    unseen(&gated, || {
+        open.execute_batch(&insert(3)).unwrap();
+        fs::rename(place.path("other.db"), place.path(TENANT)).unwrap();
+        stock_write(&place.path(TENANT), &insert(8));
+        delete_files(&place, &[""]);
+    });
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.restored("URL/tenant/a.db"), "1,2");
+}

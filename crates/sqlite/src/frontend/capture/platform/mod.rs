@@ -14,6 +14,4 @@ pub(super) mod processes;
 mod read_only;
 
 pub(super) use files::OsFiles;
-#[cfg(test)]
-pub(super) use interface::Signal;
-pub(super) use interface::{Event, Files, Guard, Handle, Logs, Part};
+pub(super) use interface::{Event, Files, Guard, Handle, Logs, Part, Signal};

@@ -8,9 +8,10 @@ use super::handle::Capture;
 use super::queue::Queue;
 use crate::frontend::capture::context::{CaptureError, Result};
 use crate::frontend::capture::decide::hold::Progress;
+use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE, Identity};
-use crate::frontend::capture::source::{Ending, Mark};
+use crate::frontend::capture::source::{Ending, Mark, Source};
 use crate::sys::guard::lock;
 use highwater_client::code::Code;
 use std::sync::Arc;
@@ -41,6 +42,39 @@ impl Capture {
     #[must_use]
     pub fn lingers(&self) -> bool {
         self.has_every_commit(&lock(&self.shared.queue)) && self.is_missing()
+    }
+
+    /// Logs what a database that has left its name has had since the last commit that was logged, so that it can linger.
+    /// Only the first call does, because a further commit must stop the program.
+    pub fn log_remains(&self) {
+        let mut queue = lock(&self.shared.queue);
+        let progress = queue.machine.progress();
+        queue.has_read_remains |= self.has_every_commit(&queue);
+        // Only one thread may write the mirror.
+        if !progress.is_stopped || progress.is_working || std::mem::replace(&mut queue.has_read_remains, true) {
+            return;
+        }
+        let (Some(source), Some(mirror)) = (queue.source.clone(), self.shared.mirror.get()) else { return };
+        drop(queue);
+        // After a failure it does not linger, so no response passes.
+        if let Ok(Some(mark)) = self.log_last_state(&source, mirror) {
+            lock(&self.shared.queue).last_seen = Some((mark, 0));
+        }
+    }
+
+    /// Returns the mark of that state.
+    fn log_last_state(&self, source: &Source, mirror: &Mirror) -> Result<Option<Mark>> {
+        mirror.require_running()?;
+        let Some(remains) = source.remains().map(Arc::new) else { return Ok(None) };
+        let Some(image) = mirror.compare(&remains)? else { return Ok(None) };
+        let difference = image.difference()?;
+        // No event has shown who wrote these pages.
+        image.require_structure(&self.context, image.structure(&self.context)?.is_some())?;
+        if !source.has_own_remains() {
+            return Ok(None);
+        }
+        mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
+        Ok(remains.last_mark())
     }
 
     /// For a database that would linger if no other file had taken its name. `None` if the new file would get the
@@ -74,7 +108,12 @@ impl Capture {
     pub(super) fn local_progress(&self, queue: &Queue) -> Progress {
         let progress = queue.machine.progress();
         if progress.is_stopped && self.has_every_commit(queue) && self.is_missing() {
-            return Progress { logged_ticket: u64::MAX, is_stopped: false, ..progress };
+            return Progress {
+                logged_ticket: u64::MAX,
+                logged_lsn: self.logged_commit(),
+                is_stopped: false,
+                ..progress
+            };
         }
         progress
     }

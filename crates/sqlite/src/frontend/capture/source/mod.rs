@@ -11,6 +11,7 @@ mod journal;
 mod mark;
 mod pause;
 mod reader;
+mod remains;
 mod slots;
 mod state;
 #[cfg(test)]

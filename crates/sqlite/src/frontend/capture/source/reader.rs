@@ -111,6 +111,8 @@ pub(crate) struct Reader {
     pub was_used: bool,
     /// A connection has followed the end.
     was_reopened: bool,
+    /// Another database may have had the name of its `-wal`, and written to that.
+    pub(super) has_lent_wal: bool,
     last: Last,
     /// No event has reported a write since this stamp.
     quiet_stamp: Option<Stamp>,
@@ -151,6 +153,7 @@ impl Reader {
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
             was_reopened: false,
+            has_lent_wal: false,
             last: Last::Closed,
             quiet_stamp: None,
             baseline: None,
@@ -315,6 +318,7 @@ impl Reader {
             if ends_copy && self.stray_writer.is_open() {
                 self.stray_writer = StrayWriter::Done;
             }
+            self.follow_wal_name(&event);
             match self.state.ending() {
                 None => self.apply(event)?,
                 Some(_) => self.apply_after_end(&event)?,
@@ -396,7 +400,7 @@ impl Reader {
         self.wal.iter().chain(self.orphans.iter().map(|orphan| &orphan.wal))
     }
 
-    fn is_in_place(&self) -> io::Result<bool> {
+    pub(super) fn is_in_place(&self) -> io::Result<bool> {
         Ok(self.version(Part::Database)?.is_some_and(|version| version.identity == self.database.id()))
     }
 

@@ -75,6 +75,8 @@ pub(super) struct Wal {
     pub has_unreadable_commit: bool,
     /// Its writer is known to do without a `-shm`.
     pub is_private: bool,
+    /// It has been deleted or renamed.
+    pub has_left: bool,
     /// The last commit may be a failed one, which a last close is about to delete.
     pub may_be_closing: bool,
     /// A recovery or a reset during this poll may have hidden commits that preceded it.

@@ -1,0 +1,141 @@
+//! Reads a database that has left its name while it was open, through the descriptors that the reader still has.
+
+use super::reader::Reader;
+use super::state::Ending;
+use super::{Mark, Source};
+use crate::frontend::capture::platform::os::{Identity, Version};
+use crate::frontend::capture::platform::{Event, Files, Guard, Handle, Logs, Part, Signal};
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Files without names, and so without events.
+struct Remains {
+    database: Arc<dyn Handle>,
+    logs: Logs,
+    /// For the clock.
+    named: Arc<dyn Files>,
+    signal: Signal,
+}
+
+impl Source {
+    /// The same database, whatever has become of its name. `None` unless [`Self::has_own_remains`].
+    pub fn remains(&self) -> Option<Self> {
+        let logs = self.reader().own_logs()?;
+        let (database, named) = (self.database.clone(), self.files.clone());
+        Self::open(Arc::new(Remains { database, logs, named, signal: Signal::default() })).ok()?
+    }
+
+    /// The mark of the last snapshot. `None` if a commit has followed it.
+    pub fn last_mark(&self) -> Option<Mark> {
+        // First, so that the poll finds any commit which the mark counts.
+        let mark = self.reader().mark();
+        self.is_current().then_some(mark)
+    }
+
+    /// Whether the file has left its name, and its logs are open and have served no other database so far.
+    pub fn has_own_remains(&self) -> bool {
+        self.ending().is_some() && self.reader().own_logs().is_some()
+    }
+}
+
+impl Reader {
+    /// Precedes the effect of each event.
+    pub(super) fn follow_wal_name(&mut self, event: &Event) {
+        let Some(wal) = self.wal.as_mut().filter(|wal| !wal.has_left) else { return };
+        match event {
+            Event::Removed(Part::Wal) => wal.has_left = true,
+            Event::Created(Part::Database) => self.has_lent_wal = true,
+            // The lost events may have been those of a replacement, unless the file is found in place.
+            Event::Found(_) => {
+                self.has_lent_wal |= self.state.ending().is_some() || !self.is_in_place().unwrap_or(false);
+            }
+            _ => {}
+        }
+    }
+
+    fn own_logs(&self) -> Option<Logs> {
+        // Nothing shows whether that transaction has committed.
+        let was_committing = self.journal.as_ref().is_some_and(|journal| journal.has_written);
+        if !matches!(self.state.ending(), Some(Ending::Left { .. })) || self.has_lent_wal || was_committing {
+            return None;
+        }
+        match Vec::from_iter(self.wals())[..] {
+            [] => Some(Logs::new()),
+            [wal] => Some([(Part::Wal, wal.file.clone()?), (Part::Index, wal.shm.clone()?)].into()),
+            _ => None,
+        }
+    }
+}
+
+impl Files for Remains {
+    fn open(&self, part: Part) -> io::Result<Option<Arc<dyn Handle>>> {
+        Ok(if part == Part::Database { Some(&self.database) } else { self.logs.get(&part) }.cloned())
+    }
+
+    fn version(&self, part: Part) -> io::Result<Option<Version>> {
+        self.open(part)?.map(|file| file.version()).transpose()
+    }
+
+    fn events(&self) -> io::Result<Vec<Event>> {
+        Ok(vec![Event::Found(self.logs.clone())])
+    }
+
+    fn distrust_events(&self) {}
+
+    fn has_events(&self) -> bool {
+        false
+    }
+
+    fn signal(&self) -> &Signal {
+        &self.signal
+    }
+
+    fn try_lease(&self, _: Part) -> io::Result<Option<Guard>> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    fn lease_next_journal(&self) -> io::Result<Option<Guard>> {
+        Err(ErrorKind::Unsupported.into())
+    }
+
+    fn try_exclude(&self) -> Option<Guard> {
+        None
+    }
+
+    fn exists(&self, path: &[u8]) -> bool {
+        self.named.exists(path)
+    }
+
+    fn sync_directory(&self) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn has_unlocked_user(&self) -> bool {
+        false
+    }
+
+    fn has_copier(&self, _: u32) -> bool {
+        false
+    }
+
+    fn has_other_capture(&self) -> bool {
+        false
+    }
+
+    fn dot_lock(&self) -> Option<Identity> {
+        self.named.dot_lock()
+    }
+
+    fn file_clock(&self) -> Duration {
+        self.named.file_clock()
+    }
+
+    fn now(&self) -> Duration {
+        self.named.now()
+    }
+
+    fn sleep(&self, time: Duration) {
+        self.named.sleep(time);
+    }
+}

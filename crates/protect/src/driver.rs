@@ -44,6 +44,10 @@ pub(crate) trait Host {
     fn has_freed_name(&self, _member: &Self::Handle) -> bool {
         false
     }
+    /// Whether a start would restore the name of this removed member, unless the URL's record has its rename.
+    fn awaits_record_of_rename(&self, _member: &Self::Handle) -> bool {
+        false
+    }
     /// It never waits, and is `false` if in doubt.
     fn has_nothing_pending(&self, member: &Self::Handle) -> bool;
     fn stop_program(&mut self);
@@ -127,7 +131,9 @@ impl<F: Files, H: Host> Driver<F, H> {
                 } else {
                     tree.freed.remove(&member.file);
                 }
-                is_removed.then_some(Input::Removed(member.file))
+                // A response confirms that its old name is gone, and so must wait until that is recorded.
+                let is_renamed = is_removed && host.awaits_record_of_rename(&member.handle);
+                is_removed.then_some(if is_renamed { Input::Renamed(member.file) } else { Input::Removed(member.file) })
             }
             (Output::Conclude(member), _) => host.conclude(&member.handle).then_some(Input::Concluded(member.id)),
             (Output::AwaitFolders(files), _) => {

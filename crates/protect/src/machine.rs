@@ -61,7 +61,7 @@ pub(crate) struct Changes {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Round {
-    /// How many databases the program had created when the round chose its members.
+    /// How many databases the program had created or renamed when the round chose its members.
     created: u64,
 }
 
@@ -91,6 +91,8 @@ pub(crate) enum Input<H> {
     Examined(Purpose, Changes),
     Settled(Purpose),
     Removed(PathBuf),
+    /// The same for a database that is captured under a new name, which may have joined long before.
+    Renamed(PathBuf),
     /// Its database has left its name while it was open, and has had no commit since. It is removed once it is closed.
     Lingers(PathBuf),
     /// The end of the member with this ID is complete.
@@ -120,7 +122,7 @@ pub(crate) enum Output<H> {
         rechecks: bool,
     },
     Wake(Member<H>),
-    /// Results in `Removed` if its file is gone and closed, or in `Lingers`.
+    /// Results in `Removed` or `Renamed` if its file is gone and closed, or in `Lingers`.
     RemoveIfDeleted(Member<H>),
     /// Results in `Concluded` if this member that has left has nothing more to send.
     Conclude(Member<H>),
@@ -169,7 +171,7 @@ pub(crate) struct Machine<H> {
     /// The members that have left and are not concluded, the oldest first.
     left: Vec<Member<H>>,
     joined: u64,
-    /// How many databases the program has created, and how many of them a response has confirmed.
+    /// How many databases the program has created or renamed, and how many of them a response has confirmed.
     created: u64,
     confirmed: u64,
     /// A member was removed since the last examination.
@@ -269,6 +271,10 @@ impl<H: Clone> Machine<H> {
             Input::Examined(purpose, changes) => self.apply(purpose, changes),
             Input::Settled(purpose) => self.settle(now_ms, purpose),
             Input::Removed(file) => self.remove(&file),
+            Input::Renamed(file) => {
+                self.created += 1;
+                self.remove(&file)
+            }
             Input::Lingers(file) => {
                 self.lingering.insert(file);
                 Vec::new()

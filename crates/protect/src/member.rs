@@ -376,6 +376,10 @@ impl Host for Launcher {
         database.capture.has_freed_name() && self.registry.files.get().is_none()
     }
 
+    fn awaits_record_of_rename(&self, database: &Arc<Database>) -> bool {
+        self.registry.files.get().is_none() && self.is_renamed(database)
+    }
+
     fn has_nothing_pending(&self, database: &Arc<Database>) -> bool {
         database.capture.has_nothing_pending()
     }

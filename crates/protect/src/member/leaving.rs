@@ -230,7 +230,7 @@ impl Launcher {
     }
 
     /// Whether its name is vacant, and its file is captured under another.
-    fn is_renamed(&self, Database { name, capture, .. }: &Database) -> bool {
+    pub(super) fn is_renamed(&self, Database { name, capture, .. }: &Database) -> bool {
         let is_covered = |path: PathBuf| self.directory.as_ref().is_some_and(|directory| directory.covers(&path));
         name.is_in_directory()
             && !name.file.exists()

@@ -1,11 +1,12 @@
 //! Databases of a directory that are renamed while a connection has them open.
 
 use super::directories::confirm;
-use super::gate::Gated;
+use super::gate::{Gated, assert_silent, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
 use crate::content::stock;
+use crate::fixture::wait_for;
 use rusqlite::Connection;
 use std::fs;
 
@@ -89,4 +90,27 @@ fn database_can_be_renamed_and_back_in_an_outage() {
     place.set_down(false);
     confirm(&gated);
     assert_eq!(restored(&place, gated, [FILE]), [Some("1,2,3".into())]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn response_waits_for_the_record_of_a_rename_whose_new_name_was_confirmed_earlier() {
+    let place = Place::new(Kind::S3);
+    create(&place, "data/main.db", 1);
+    create(&place, FILE, 1);
+    let gated = place.gated("URL data/");
+    let open = Connection::open(place.path(FILE)).unwrap();
+    open.execute_batch(&format!("PRAGMA journal_mode = WAL; {}", insert(2))).unwrap();
+    confirm(&gated);
+    rename(&place, FILE, RENAMED, &[""]);
+    confirm(&gated);
+
+    *place.link.held_request.lock().unwrap() = Some(("PUT /bucket/app/.protect/writer", false));
+    rename(&place, FILE, RENAMED, &["-wal", "-shm"]);
+    let client = respond(&gated);
+    wait_for("the record", || place.link.held_request.lock().unwrap().filter(|(_, has_come)| *has_come));
+    assert_silent(&client);
+    *place.link.held_request.lock().unwrap() = None;
+    assert_eq!(line(&client), Ok("saved\n".to_owned()));
+    assert_eq!(restored(&place, gated, [FILE, RENAMED]), [None, Some("1,2".into())]);
 }

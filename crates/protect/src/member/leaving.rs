@@ -165,7 +165,8 @@ impl Launcher {
 
     fn note_departure(&self, name: &Named, departure: Option<Departure>) {
         let Some(departure) = departure else { return };
-        if !name.file.exists() {
+        // Another machine gets no link, and so must say that it restores the old database.
+        if !name.file.exists() || name.file.is_symlink() {
             self.registry.renames.note_vacancy(&name.relative, departure.end);
         }
         self.registry.renames.note_departure(&name.relative, departure);

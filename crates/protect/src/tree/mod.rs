@@ -162,6 +162,7 @@ impl<F: Files> Tree<F> {
         found.databases.extend(blank.map(|(file, _)| file.clone()));
         // A link may have taken the name of a folder since its event. The database is then found under its real path.
         found.databases.retain(|file| !self.is_alias(file));
+        found.databases.extend(self.find_moved_out(&changed).filter(|file| !members.contains_key(file)));
         // The gate must not confirm a commit that has no stream to go to.
         let is_used = |file: &PathBuf| changed.contains(file) || !self.doubtful.contains_key(file);
         if let Some(file) = found.databases.iter().find(|file| self.is_foreign(file) && is_used(file)) {
@@ -179,6 +180,19 @@ impl<F: Files> Tree<F> {
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
         changes.created = self.account(&changed, found);
         Ok(changes)
+    }
+
+    /// The databases whose folders were moved out of the directory, and have left symbolic links at `changed` paths. As at
+    /// a start, they continue their streams.
+    fn find_moved_out(&self, changed: &BTreeSet<PathBuf>) -> impl Iterator<Item = PathBuf> {
+        let links =
+            changed.iter().filter(|path| !self.freed.is_empty() && self.files.kind(path).ok() == Some(Kind::Link));
+        let names =
+            links.flat_map(|link| self.freed.iter().filter(move |name| name.starts_with(link) && *name != link));
+        let is_moved = |file: &&PathBuf| {
+            !self.is_alias(file) && classify::has_stream(&self.files, file) && classify::is_database(&self.files, file)
+        };
+        names.filter(is_moved).cloned()
     }
 
     /// Removes the files from the databases that are only stored.

@@ -88,3 +88,38 @@ fn wrong_url_or_path_does_not_pass_for_a_move() {
         place.run(&format!("protect {arguments} -- true")).fails(1, &["bound_elsewhere"]);
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn folder_that_is_moved_out_and_linked_stays_protected() {
+    const LINK: &str = "ln -s ../volume d";
+    for moving in ["mv d ../volume", "cp -r d ../volume && rm -r d"] {
+        for is_linked_at_once in [true, false] {
+            let place = two_tenants();
+            let gated = place.gated("URL data/");
+            if is_linked_at_once {
+                unseen(&gated, || shell(&place, &format!("{moving} && {LINK}")));
+            } else {
+                unseen(&gated, || shell(&place, moving));
+                confirm(&gated);
+                shell(&place, LINK);
+            }
+            stock_write(&place.path("data/d/a.db"), &insert(5));
+            confirm(&gated);
+            assert_eq!(place.restored("URL/d/a.db"), "1,5", "{moving}, {is_linked_at_once}");
+            gated.capture.stop();
+            assert_eq!(place.sql("URL data/", "data/d/a.db", ROWS).ok(), "1,5\n");
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_machine_names_the_old_database_that_it_restores_in_place_of_a_link() {
+    let place = two_tenants();
+    let gated = place.gated("URL data/");
+    unseen(&gated, || shell(&place, "cd d && cp a.db next.db && rm a.db && ln -s next.db a.db"));
+    confirm(&gated);
+    gated.capture.stop();
+    place.run("protect URL new/ -- true").fails(0, &["were deleted during an earlier run", "d/a.db"]);
+}

@@ -33,6 +33,8 @@ pub(crate) struct Context {
     pub disk: Arc<dyn Disk>,
     /// The paths are shared, because each of a thousand databases keeps several contexts.
     pub source: Arc<Layout>,
+    /// The path that was given, if a symbolic link leads from there to the source.
+    pub link: Option<Arc<Path>>,
     pub folder: PathBuf,
     pub mirror: Arc<Layout>,
     pub options: Options,
@@ -59,6 +61,7 @@ impl Context {
         let mirror = Arc::new(Layout::of(&folder.join(MIRROR)));
         Self {
             disk: Arc::new(DatabaseDisk::default()),
+            link: (file != source.database).then(|| file.into()),
             source,
             folder,
             mirror,
@@ -114,10 +117,16 @@ impl Context {
         }
     }
 
+    /// Its real path, and the one at which it may have been before a link took its folder's name.
+    pub fn paths(&self) -> impl Iterator<Item = &Path> {
+        std::iter::once(&*self.source.database).chain(self.link.as_deref())
+    }
+
     /// The database that had the source's name before it.
     pub fn predecessor(&self) -> Option<Predecessor> {
         let file = &self.source.database;
-        let of_this_run = lock(&self.setup.as_ref()?.predecessors).get(file).cloned();
+        let predecessors = &self.setup.as_ref()?.predecessors;
+        let of_this_run = self.paths().find_map(|path| lock(predecessors).get(path).cloned());
         let of_earlier_run = Predecessor { meta: None, checksums: Vec::new(), has_moved: false };
         of_this_run.or_else(|| self.file_guard()?.was_deleted(file).then_some(of_earlier_run))
     }

@@ -70,7 +70,9 @@ impl UnusedFolder {
 }
 
 fn remove_unless_needed(context: &Context, kept: &[&str]) {
-    if !context.mirror.lost().exists() && !context.is_running() {
+    // A folder that was moved away and linked lets the database's next capture continue its stream.
+    let is_linked = context.folder.parent().is_some_and(|it| it.canonicalize().is_ok_and(|real| real != it));
+    if !context.mirror.lost().exists() && !context.is_running() && !is_linked {
         // The application may have removed it already.
         drop(remove_except(context, kept));
     }

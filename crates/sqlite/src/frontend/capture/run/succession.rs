@@ -31,7 +31,7 @@ pub(crate) fn take_folder(context: &Context) -> bool {
     let (file, folder) = (context.file_in_place(), Identity::at(&context.folder));
     let mut has_come_with_file = false;
     for end in ends {
-        if end.name == context.source.database {
+        if context.paths().any(|path| path == end.name) {
             end.cede_folder();
             lock(&context.awaited_ends).push(end);
         } else if folder.is_some() && end.folder == folder {

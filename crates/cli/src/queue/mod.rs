@@ -57,6 +57,25 @@ fn with_status(error: anyhow::Error, url: &str) -> anyhow::Error {
     }
 }
 
+/// Creates a queue. The server overwrites the `retakeSeconds` of an existing one, which the user may not expect.
+fn create(queues: &Queues, name: &str, settings: &Value) -> Result<Value> {
+    let target = path(name, "");
+    let requested = settings["retakeSeconds"].as_u64();
+    // The queue may be new, and any other error is for the creation to report.
+    let existing = requested.and_then(|_| queues.get(&target).ok());
+    let previous = existing.map(|queue| queue["retakeSeconds"].as_u64().unwrap_or(0));
+    let created = queues.request(Method::PUT, &target, settings)?;
+    if let (Some(previous), Some(requested)) = (previous, requested)
+        && previous != requested
+    {
+        eprintln!(
+            "highwater: warning: the queue {name} already existed, and this changed its retakeSeconds from {previous} to \
+             {requested}. To keep an existing queue's value, leave out --retake-seconds"
+        );
+    }
+    Ok(created)
+}
+
 pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
     let request = |method, name: &str, rest: &str, body| queues.request(method, &path(name, rest), &body);
     let settle = |name: &str, lease: String, how| {
@@ -70,7 +89,7 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
             // What is left out may have any value in an existing queue.
             body["spool"] = spool.into();
             body["ordered"] = ordered.then_some(true).into();
-            request(Method::PUT, &name, "", body)?
+            create(queues, &name, &body)?
         }
         Command::Set { name, settings } => request(Method::PATCH, &name, "", json!(settings))?,
         Command::Show { name } => queues.get(&path(&name, ""))?,

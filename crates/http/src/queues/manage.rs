@@ -222,7 +222,23 @@ pub(super) async fn create_queue(call: &mut Call<'_>, given: QueueSettings) -> R
             (if created { 201 } else { 200 }, render_queue(spool, *queue))
         }
     };
-    reply(status, with_retake_seconds(call, queue, retake_change).await?)
+    let Some(requested) = given.retake_seconds.filter(|_| status == 200) else {
+        return reply(status, with_retake_seconds(call, queue, retake_change).await?);
+    };
+    // Released versions overwrite this one setting, so rejecting a conflict would fail starts that work.
+    let existing = with_retake_seconds(call, queue, None).await?;
+    let previous = existing.retake_seconds.unwrap_or(0);
+    let changed = with_retake_seconds(call, existing.queue, retake_change).await?;
+    if previous != requested {
+        tracing::warn!(
+            event = "queue_setting_overwritten",
+            queue = call.name,
+            previous,
+            requested,
+            "a request to create an existing queue changed its retakeSeconds"
+        );
+    }
+    reply(status, changed)
 }
 
 /// The existing queue, unless it differs in a setting that is `given`. An operator may have tuned or moved it, which must

@@ -111,4 +111,9 @@ fn create_compares_only_the_settings_that_it_is_given() {
     assert_eq!(api.call("PUT queues/jobs", "").is(200), tuned);
     // This setting is documented to be overwritten, so a conflict would fail starts that work.
     assert_eq!(api.call("PUT queues/jobs", json!({"retakeSeconds": 20})).is(200)["retakeSeconds"], 20);
+    wait_for("the warning", || server.log().contains("queue_setting_overwritten").then_some(()));
+    run("create jobs --retake-seconds 30").fails(0, &["warning", "retakeSeconds from 20 to 30"]);
+    for unchanged in ["create jobs --retake-seconds 30", "create new --retake-seconds 30"] {
+        assert!(!run(unchanged).fails(0, &[]).contains("warning"), "{unchanged}");
+    }
 }

@@ -175,7 +175,11 @@ impl Handle {
         if path != LISTING && !path.starts_with(PREFIX) {
             return session.read(path, offset, length);
         }
-        match session.pds.get_or_init(|| PdsSnapshot::take(shared.backups.pds.get())) {
+        let take_pds = || {
+            let provider = shared.backups.pds.get().filter(|_| !self.is_pds_empty_at_home());
+            PdsSnapshot::take(provider)
+        };
+        match session.pds.get_or_init(take_pds) {
             Ok(part) => part.read(path, offset, length),
             Err(why) => Err(BackupError::Io { path: path.to_owned(), error: io::Error::other(why.clone()) }),
         }

@@ -7,18 +7,22 @@ use crate::network::{CallError, CallId, EXPORT_RESUME_WAIT, Network};
 use crate::shard::Export;
 use bytes::Bytes;
 use highwater_base::Lock as _;
+use highwater_cluster::PartitionId;
 use highwater_cluster::version::V3;
 use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Reads in flight for a new replica. They keep the link busy during round trips and syncs.
 const SNAPSHOT_READS: u64 = 4;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// How long a backup waits for the home of the PDS before it goes on without one. A node that hangs must not stall it.
+const PDS_HOME_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl Handle {
     /// A checkpoint that holds every acknowledged write of a partition, from its leader.
@@ -31,6 +35,34 @@ impl Handle {
             RemoteExport::open(self.forwarding().cloned().ok_or(CallError::NotSent)?, node, partition, true).await
         };
         self.at_leader(partition, Retry { idempotent: true, ..Retry::SNAPSHOT }, remote, local).await
+    }
+
+    /// Whether `partition` is a PDS that the cluster does not replicate, and of which this node, its home, has nothing to
+    /// back up. An export of it then lists no file.
+    pub(crate) async fn is_home_of_empty_pds(&self, partition: u32) -> bool {
+        if partition != self.number_of(PartitionId::Pds) || self.pds_home() != Some(self.identity().node_id) {
+            return false;
+        }
+        let shared = Arc::clone(&self.shared);
+        let is_empty = move || shared.backups.pds.get().is_some_and(|provider| matches!(provider(), Ok(None)));
+        tokio::task::spawn_blocking(is_empty).await.unwrap_or(false)
+    }
+
+    /// Whether another node is the home of the PDS, and confirms that it has nothing to back up. Blocks.
+    ///
+    /// A disabled PDS may still have accounts there, so a node that does not respond confirms nothing.
+    pub(crate) fn is_pds_empty_at_home(&self) -> bool {
+        let home = self.pds_home().filter(|home| *home != self.identity().node_id);
+        let (Some(home), Some(network)) = (home, self.forwarding()) else { return false };
+        let export = RemoteExport::open(Arc::clone(network), home, self.number_of(PartitionId::Pds), true);
+        let export = async move { timeout(PDS_HOME_TIMEOUT, export).await.unwrap_or(Err(CallError::Lost)) };
+        block_on(network, home, export).is_ok_and(|export| export.list().is_empty())
+    }
+
+    /// The only node that can have the PDS's files, unless the cluster replicates it.
+    fn pds_home(&self) -> Option<u64> {
+        let topology = &self.routes().topology;
+        (!topology.replicates_pds()).then_some(topology.pds_node)
     }
 }
 

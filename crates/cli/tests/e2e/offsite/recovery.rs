@@ -3,6 +3,7 @@
 use super::{Bucket, append, append_and_wait, notes, status};
 use crate::fixture::{ProcessOutput, Server, copy_folder, folder, highwater, highwater_with, text, wait_for};
 use crate::lab::Lab;
+use crate::operations::{cluster, join, peer};
 use crate::pds::{base, create, newest, operate};
 use std::fs;
 use std::net::TcpListener;
@@ -193,6 +194,39 @@ fn a_cluster_without_a_pds_has_whole_backups_after_a_replacement_and_a_recovery(
     server.kill();
     bucket.replace(&mut server, &[]);
     assert_eq!(notes(&server), "one two");
+}
+
+/// Regression: the backup exited with 6, and its point was partial, so a restore needed `--except-damaged`.
+#[test]
+fn cluster_without_a_pds_has_a_whole_backup_through_any_node() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let lab = Lab::with(folder.path(), &[], &["--groups", "1", "--pds-enabled", "false"]);
+    append(lab.url(1), "one");
+    bucket.run(&["backup", lab.url(2)], &[]).ok();
+    drop(lab);
+    let mut server = Server::new(folder.path());
+    bucket.run(&["restore", "--data", text(&server.data)], &[]).ok();
+    server.restart();
+    assert_eq!(notes(&server), "one");
+}
+
+/// A PDS that was disabled before its server became a cluster keeps its accounts on that node alone.
+#[test]
+fn backup_through_another_node_says_that_it_lacks_a_disabled_pds() {
+    let folder = folder();
+    let mut first = Server::start(folder.path());
+    create(&first, &[]);
+    first.terminate();
+    first.options = ["--pds-enabled", "false"].map(str::to_owned).into();
+    first.restart();
+    cluster(&first, &["init", "--peer-address", &peer()]);
+    let mut second = crate::operations::server(folder.path(), "second");
+    second.options.clone_from(&first.options);
+    let second = join(&first, second, &[]);
+    let back_up = |server, name| highwater(["backup", &base(server), text(&folder.path().join(name)), "--json"]);
+    back_up(&second, "lacking").fails(6, &["PDS accounts are NOT in this backup"]);
+    assert_eq!(back_up(&first, "whole").json()["pds_included"], 1);
 }
 
 #[test]

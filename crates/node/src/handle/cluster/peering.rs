@@ -384,6 +384,11 @@ async fn serve(handle: Arc<Handle>, network: Arc<Network>, call: CallId, request
         Request::DiscardParts(path, incarnation) => {
             network.respond(call, &handle.discard_parts(path, incarnation).await)
         }
+        Request::Export { partition, backup: true } if handle.is_home_of_empty_pds(partition).await => {
+            let (_, export_id) = call;
+            let no_files: Vec<(String, u64)> = Vec::new();
+            network.respond(call, &Ok::<_, Unavailable>((export_id, no_files)));
+        }
         Request::Export { partition, backup } => {
             let export = request::Export { group: GroupId(partition) };
             let pin = if backup { handle.pin(partition).await } else { handle.call(export).await };

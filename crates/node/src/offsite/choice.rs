@@ -69,7 +69,7 @@ pub fn other_writers_at(points: &[Point], chosen: &Point, at: Option<Millis>) ->
 pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
     // A manual point that continues the owner may still be of a complete copy.
     if chosen.kind == Kind::Manual {
-        let owners = finalists(&continuous(points), Some(chosen.time));
+        let owners = finalists(&continuous(points), Some(chosen.ordered_at()));
         return owners.iter().map(|point| as_listed(points, point)).collect();
     }
     // The owners after a restore or a move only continued the backup.
@@ -149,7 +149,7 @@ fn continuous(points: &[Point]) -> Vec<Point> {
 /// The manual points that a restore would prefer to an owner's point from this `time`.
 pub(super) fn manual_points_since(points: &[Point], time: Millis) -> Vec<Point> {
     let is_preferred = |point: &Point| {
-        point.kind == Kind::Manual && !point.is_second() && point.line_ended_at.is_none() && point.time >= time
+        point.kind == Kind::Manual && !point.is_second() && point.line_ended_at.is_none() && point.ordered_at() >= time
     };
     points.iter().copied().filter(is_preferred).collect()
 }
@@ -218,7 +218,13 @@ fn eligible_tips(points: &[Point], at: Option<Millis>) -> Vec<Point> {
 /// The point to take, followed by any that may be meant instead.
 fn finalists(points: &[Point], at: Option<Millis>) -> Vec<Point> {
     let tips = eligible_tips(points, at);
-    let Some(&newest) = tips.iter().max_by_key(|point| point.time) else { return Vec::new() };
+    let Some(&latest) = tips.iter().max_by_key(|point| point.time) else { return Vec::new() };
+    // A clock that was ahead must not hide the manual backups since. They follow only that one point, so the owner's
+    // next point is the default again, whatever its time.
+    let follows_latest = |point: &&Point| point.ordered_at() == latest.time;
+    let successor =
+        tips.iter().filter(follows_latest).filter(|point| point.time < latest.time).max_by_key(|point| point.time);
+    let newest = successor.copied().unwrap_or(latest);
     let is_rival = |other: &&Point| {
         // A manual point has a history of its own. Its run overlaps only a point whose writes it lacks.
         if other.overlaps(&newest.run) {
@@ -259,4 +265,24 @@ pub fn lines_after(points: &[Point], at: Millis) -> [Vec<Point>; 2] {
         line.sort_by_key(|point| point.time);
         line
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The owner's clock was ahead, and two manual backups followed its last point. Then the owner runs again.
+    #[test]
+    fn manual_points_follow_one_future_point_of_the_owner() {
+        let names = Vec::from_iter(include_str!("../../golden/offsite-owners-13.txt").lines());
+        let points_of = |names: &[&str]| Listing::parse(names.iter().map(|name| ((*name).to_owned(), 0))).points;
+        let points = points_of(&names[..4]);
+        let manual = choose(&points, None).unwrap();
+        assert_eq!(manual.id(), "33333333-1");
+        assert_eq!(Vec::from_iter(other_writers(&points, &manual).iter().map(Point::id)), ["11111111-1"]);
+        assert_eq!(choose(&points, Some(Millis(25_000))).unwrap().id(), "22222222-1");
+
+        // The owner has yet to see the manual points.
+        assert_eq!(choose(&points_of(&names), None).unwrap().id(), "44444444-2");
+    }
 }

@@ -63,17 +63,25 @@ pub(super) fn note(bucket: &Bucket, point: &Point, writer: Writer, at: Millis) -
     bucket.put_markers(POINTS, [line::left_marker(point.writer(), at)])
 }
 
+/// A manual point whose manifest has just been written.
+pub(super) struct Stored<'a> {
+    pub point: Point,
+    pub is_complete: bool,
+    /// The points that are known to have been in the bucket before its backup began.
+    pub points_before: &'a [Point],
+}
+
 /// Compares a stored manual point with those that [`find`] has not seen in `before`, and marks the earlier of each pair
 /// that has diverged. Of two uploads that overlap, the one that ends last sees the other.
 ///
-/// If `own` is complete, it also ends each manual point that it continues and that has a later time.
+/// If it is complete, it also ends each manual point that has a later time, and that it continues or was restored after.
 pub(super) fn note_overlaps(
     bucket: &Bucket,
     before: &Listing,
-    own: &Point,
-    is_complete: bool,
+    stored: &Stored<'_>,
     meta_of: MetaOf<'_>,
 ) -> Result<(), Error> {
+    let own = &stored.point;
     let points = bucket.points()?;
     let mut others = Vec::from_iter(points.iter().copied().filter(|it| it.kind == Kind::Manual && !it.is_second()));
     if others.iter().all(|point| point.run != own.run) {
@@ -83,7 +91,7 @@ pub(super) fn note_overlaps(
     // A server may have begun to use `offsite` during the upload.
     others.extend(choose(&points, None).ok().filter(|point| point.kind != Kind::Manual));
     for other in others.iter().filter(|other| other.time >= own.time || !before.has_points_of(other.writer())) {
-        match markers_for(bucket, own, other, is_complete, meta_of) {
+        match markers_for(bucket, stored, other, meta_of) {
             Err(error) if error.is_damage() => {}
             markers => bucket.put_markers(POINTS, markers?)?,
         }
@@ -91,26 +99,25 @@ pub(super) fn note_overlaps(
     Ok(())
 }
 
-fn markers_for(
-    bucket: &Bucket,
-    own: &Point,
-    other: &Point,
-    is_complete: bool,
-    meta_of: MetaOf<'_>,
-) -> Result<Vec<String>, Error> {
+fn markers_for(bucket: &Bucket, stored: &Stored<'_>, other: &Point, meta_of: MetaOf<'_>) -> Result<Vec<String>, Error> {
+    let own = &stored.point;
+    let may_replace = stored.is_complete && other.kind == Kind::Manual && other.time > own.time;
+    if may_replace && other.is_among(stored.points_before) && is_restored_since(bucket, other, meta_of)? {
+        // It may have been a test restore, so the marker that names the other point comes first.
+        return Ok(vec![line::left_marker(other.writer(), own.time), line::end_marker(other, own.time)]);
+    }
     if has_diverged(bucket, other, meta_of)? {
         // With equal times, a restore may take either.
         let is_left = |(left, next): &(&Point, &Point)| left.kind == Kind::Manual && left.time <= next.time;
         let pairs = [(own, other), (other, own)].into_iter().filter(is_left);
         return Ok(pairs.map(|(left, next)| line::left_marker(left.writer(), next.time)).collect());
     }
-    let is_misdated = other.kind == Kind::Manual && other.time > own.time;
-    let is_replaced = is_complete && is_misdated && is_continued(bucket, other, meta_of)?;
+    let is_replaced = may_replace && is_continued(bucket, other, meta_of)?;
     Ok(Vec::from_iter(is_replaced.then(|| line::end_marker(other, own.time))))
 }
 
 /// The newest manual point, if it has every write of the continuous point `chosen` and more. A restore then passes it
-/// over only because of a wrong clock.
+/// over only because of a wrong clock. An earlier release did not store which point a manual backup follows.
 /// # Errors
 /// The bucket fails. A damaged point shows nothing.
 #[doc(hidden)]
@@ -138,6 +145,10 @@ fn is_ahead_of(bucket: &Bucket, point: &Point, other: &Point) -> Result<bool, Er
 fn is_continued(bucket: &Bucket, point: &Point, meta_of: MetaOf<'_>) -> Result<bool, Error> {
     let differs = |id, saved, own| restores_in(id, &own) != restores_in(id, &saved) || !contains_log(id, saved, own);
     Ok(!any_partition(bucket, point, meta_of, differs)?)
+}
+
+fn is_restored_since(bucket: &Bucket, point: &Point, meta_of: MetaOf<'_>) -> Result<bool, Error> {
+    any_partition(bucket, point, meta_of, |id, saved, own| restores_in(id, &own) > restores_in(id, &saved))
 }
 
 /// Overlapping backups of one server may each be ahead in some log, but never both in the same one.

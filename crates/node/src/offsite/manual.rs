@@ -13,7 +13,7 @@ use super::manifest::{Files, Manifest, Part};
 use super::origin::left_out_heads;
 use super::packer::{Packer, Sizes};
 use super::partition::{CheckpointMeta, restores_in};
-use super::point::{Kind, Point, Run, owner_record};
+use super::point::{Kind, Point, Run, owner_record, tips};
 use super::record::{Reason, Record};
 use super::writer::Line;
 use crate::api::offsite::History;
@@ -97,15 +97,22 @@ pub fn upload_manual(
     for AbsentGroup { group, why } in backup.absent.iter().chain(faults) {
         parts.entry(group.clone()).or_default().fault = Some(why.clone());
     }
+    let (cluster_id, node, groups) = (backup.cluster_id.clone(), backup.node, backup.groups);
+    let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
+    let is_complete = manifest.defects().is_empty();
     let listing = bucket.listing()?;
     let meta_of = |id| read_meta(disk, folder, &backup, id);
     let time = date(bucket, &listing, Millis(backup.began_ms), points_before.unwrap_or(&listing.points), &meta_of)?;
     let mut run = Run { history, after: 0, began_ms: time.0, id: draw() as u32, line: Line::FIRST };
-    if let Some(last) = owners_last_point(&listing, time) {
+    let points_before = points_before.unwrap_or_default();
+    if let Some(last) = owners_last_point(&listing, time, points_before) {
         let lacks_writes = compare_backup(bucket, &last, &meta_of)? == Writes::Lacking;
         if lacks_writes && !is_restored_since(bucket, &last, &meta_of)? {
             // Without records, a run that overlaps a point makes a restore ask, where it would take the later time.
-            run.began_ms = last.time.0.saturating_sub(1);
+            run.began_ms = time.0.min(last.time.0.saturating_sub(1));
+        } else if is_complete {
+            // See `Point::ordered_at`.
+            run.began_ms = time.0.max(last.time.0);
         }
         if let Some(owner) = last.record
             && (lacks_writes || continues_left_out_line(bucket, &listing, &last, &meta_of)?)
@@ -119,13 +126,11 @@ pub fn upload_manual(
     if let Some(point) = left_behind::find(bucket, &listing, Some(time), &mut |id| Ok(meta_of(id)))? {
         left_behind::note(bucket, &point, run.writer(), time)?;
     }
-    let (cluster_id, node, groups) = (backup.cluster_id.clone(), backup.node, backup.groups);
     let point = Point::new(run, 1, time, Kind::Manual);
-    let manifest = Manifest { cluster_id, node, groups, may_lack_jobs, parts };
     bucket.put_manifest(&point, &draw_salt(&mut draw), &manifest)?;
-    let is_complete = manifest.defects().is_empty();
+    let stored = left_behind::Stored { point, is_complete, points_before };
     // The point is stored, and the next backup compares again.
-    if let Err(error) = left_behind::note_overlaps(bucket, &listing, &point, is_complete, &mut |id| Ok(meta_of(id))) {
+    if let Err(error) = left_behind::note_overlaps(bucket, &listing, &stored, &mut |id| Ok(meta_of(id))) {
         tracing::warn!(%error, "the backup was not compared with those that overlap it");
     }
     Ok(point.id())
@@ -142,9 +147,8 @@ fn date(
     points_before: &[Point],
     meta_of: MetaOf<'_>,
 ) -> Result<Millis, Error> {
-    let is_new = |point: &Point| points_before.iter().all(|earlier| earlier.id() != point.id());
     let mut time = began;
-    while let Some(last) = owners_last_point(listing, time).filter(is_new)
+    while let Some(last) = owners_last_point(listing, time, &[]).filter(|last| !last.is_among(points_before))
         && compare_backup(bucket, &last, meta_of)? == Writes::Lacking
         && let Some(earlier_ms) = last.time.0.checked_sub(1)
     {
@@ -153,14 +157,17 @@ fn date(
     Ok(time)
 }
 
-/// The owner's newest point up to `time`. Where no record names an owner, it is that of any server.
-fn owners_last_point(listing: &Listing, time: Millis) -> Option<Point> {
-    let is_earlier = |point: &Point| point.kind != Kind::Manual && point.time <= time;
+/// The owner's last point before a backup from this `time`. The `points_before` the backup count whatever their times.
+/// Where no record names an owner, it is that of any server.
+fn owners_last_point(listing: &Listing, time: Millis, points_before: &[Point]) -> Option<Point> {
+    let is_earlier =
+        |point: &Point| point.kind != Kind::Manual && (point.time <= time || point.is_among(points_before));
     let mut earlier = Vec::from_iter(listing.points.iter().copied().filter(is_earlier));
     if let Some(owner) = owner_record(&earlier) {
         earlier.retain(|point| point.writer() == owner.writer);
     }
-    earlier.pop()
+    // The latest time may be that of a point which others have continued since.
+    tips(&earlier).into_iter().max_by_key(|tip| tip.time)
 }
 
 /// Whether the backup is of a second writer or a replaced server, which may have every write of an idle owner.

@@ -131,6 +131,11 @@ impl Point {
         format!("{:05x}", self.run.line.0)
     }
 
+    /// Whether it is one of these, whatever markers were added between their listings.
+    pub(super) fn is_among(&self, points: &[Self]) -> bool {
+        points.iter().any(|other| (other.run.id, other.number) == (self.run.id, self.number))
+    }
+
     pub(super) fn is_in_line_of(&self, run: &Run) -> bool {
         self.writer() == run.writer()
     }
@@ -156,6 +161,12 @@ impl Point {
     /// Its order within its history.
     pub(super) fn order(&self) -> (u64, Millis) {
         (self.number, self.time)
+    }
+
+    /// The time that orders it among the points of other histories. A manual point that follows an owner's point with a
+    /// later time has that time as the start of its run.
+    pub(super) fn ordered_at(&self) -> Millis {
+        if self.kind == Kind::Manual { self.time.max(Millis(self.run.began_ms)) } else { self.time }
     }
 
     /// Whether `other` is an earlier point of the same server.

@@ -7,7 +7,7 @@ use crate::pds::base;
 use crate::shim::{self, Injected};
 use highwater_disk::{OsDisk, SystemRandom};
 use highwater_node::backup::manifest::{self, Manifest};
-use highwater_node::offsite::{ManualBackup, upload_manual};
+use highwater_node::offsite::{ManualBackup, upload_backup, upload_manual};
 
 /// A restore returns `expected` with this warning, and names the point that has `other`.
 fn assert_restores_with(bucket: &Bucket, warning: &str, [expected, other]: [&str; 2]) {
@@ -17,6 +17,7 @@ fn assert_restores_with(bucket: &Bucket, warning: &str, [expected, other]: [&str
     let point = others.as_array().and_then(|points| points.last()?.as_str()).expect("a point");
     output.fails(0, &[warning, &format!("--point {point} ")]);
     let file = bucket.folder.with_file_name(point);
+    drop(std::fs::remove_file(&file));
     bucket.run(&["restore", "--stream", "notes/one"], &["--to", text(&file), "--point", point]).ok();
     assert_eq!(std::fs::read_to_string(file).expect("restored"), other);
 }
@@ -264,25 +265,101 @@ fn copy_is_compared_with_the_last_intact_manual_point() {
     restore(&bucket).0.fails(0, &[&format!("--point {} ", intact.as_str().expect("a point"))]);
 }
 
-/// Regression: a restore silently took the server's misdated last point.
+/// A stopped server whose newest restore point has the note "old ", and is dated five days ahead.
+fn with_future_point(bucket: &Bucket, has_offsite: bool) -> Server {
+    let folder = bucket.folder.parent().expect("a parent");
+    let mut server = Server::new(folder);
+    server.preload = Some(shim::build(folder));
+    let _jump = Injected::clock_ahead(&server.data);
+    if has_offsite {
+        server.options = bucket.flags("100ms").map(str::to_owned).into();
+    }
+    server.restart();
+    if has_offsite {
+        append_and_wait(&base(&server), "old ");
+    } else {
+        append(&base(&server), "old ");
+        bucket.run(&["backup", &base(&server)], &[]).ok();
+    }
+    server.terminate();
+    server.options.clear();
+    server
+}
+
+/// Regression: a restore took the server's misdated last point.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn manual_backup_follows_a_future_point_of_the_owner() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut server = with_future_point(&bucket, true);
+    server.restart();
+    for (note, expected) in [("real", "old real"), (" too", "old real too")] {
+        append(&base(&server), note);
+        bucket.run(&["backup", &base(&server)], &[]).ok();
+        assert_restores_with(&bucket, "a later manual backup", [expected, "old "]);
+    }
+    server.terminate();
+    server.options = bucket.flags("100ms").map(str::to_owned).into();
+    server.restart();
+    append_and_wait(&base(&server), " again");
+    let (output, notes) = restore(&bucket);
+    assert_eq!((notes.as_str(), output.stderr.contains("warning")), ("old real too again", false), "{}", output.stderr);
+}
+
+/// An earlier release does not store which point its backup follows, and neither does an upload without `points_before`.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn restore_names_a_manual_backup_that_a_wrong_clock_hides() {
     let folder = folder();
     let bucket = Bucket::new(folder.path());
-    let mut server = Server::new(folder.path());
-    server.preload = Some(shim::build(folder.path()));
-    server.options = bucket.flags("100ms").map(str::to_owned).into();
-    let jump = Injected::clock_ahead(&server.data);
-    server.restart();
-    append_and_wait(&base(&server), "old ");
-    server.terminate();
-    drop(jump);
-    server.options.clear();
+    let mut server = with_future_point(&bucket, true);
     server.restart();
     append(&base(&server), "real");
-    bucket.run(&["backup", &base(&server)], &[]).ok();
+    let taken = folder.path().join("taken");
+    highwater(["backup", &base(&server), text(&taken)]).ok();
+    let opened = highwater_server::bucket::open(&bucket.url, Some(&bucket.key)).expect("it opens");
+    upload_backup(&opened, &OsDisk::new(), &taken, &[], false, &mut SystemRandom, &mut |_| {}).expect("uploaded");
     assert_restores_with(&bucket, "although its time is earlier", ["old ", "old real"]);
+}
+
+/// Regression: a restore silently took the point that the server had been restored from.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn manual_backup_of_a_restored_server_follows_a_future_point() {
+    for has_offsite in [false, true] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let mut server = with_future_point(&bucket, has_offsite);
+        let future_point = restore(&bucket).0.json()["point"].take();
+        bucket.replace(&mut server, &[]);
+        append(&base(&server), "real");
+        bucket.run(&["backup", &base(&server)], &[]).ok();
+        let (output, notes) = restore(&bucket);
+        assert_eq!(notes, "old real", "{}", output.stderr);
+        // It may have been a test restore.
+        output.fails(0, &[&format!("--point {} ", future_point.as_str().expect("a point"))]);
+    }
+}
+
+/// Regression: the copy was compared with no point of the owner, so the command did not say that it is a copy.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn manual_backup_of_an_older_copy_does_not_follow_a_future_point() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let mut production = with_future_point(&bucket, true);
+    let mut staging = staging_for(&production, &bucket);
+    copy_folder(&production.data, &staging.data);
+    let _jump = Injected::clock_ahead(&production.data);
+    production.options = bucket.flags("100ms").map(str::to_owned).into();
+    production.restart();
+    append(&base(&production), "real");
+    production.terminate();
+    staging.restart();
+    append(&base(&staging), "test");
+    bucket.run(&["backup", &base(&staging)], &[]).fails(0, &["only with --point"]);
+    assert_restores_with(&bucket, "may lack the other's writes", ["old real", "old test"]);
 }
 
 /// Regression: a point that another node added during the backup made it a second writer's until a takeover.

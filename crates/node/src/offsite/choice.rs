@@ -87,10 +87,14 @@ pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
         }
     }
     // A second writer's manual point may be of the real server, until a takeover and a later point of the owner.
-    let is_unsettled =
-        |point: &&Point| point.time > chosen.time || point.record.is_some_and(|record| record.next_takeover.is_none());
+    let is_unsettled = |point: &&Point| point.time > chosen.time || is_unsettled_manual_copy(point);
     others.extend(points.iter().filter(|point| point.kind == Kind::Manual && point.is_second()).rfind(is_unsettled));
     others
+}
+
+/// Whether this is a second writer's manual point, and no takeover has followed it.
+fn is_unsettled_manual_copy(point: &Point) -> bool {
+    point.kind == Kind::Manual && point.is_second() && point.record.is_some_and(|record| record.next_takeover.is_none())
 }
 
 /// The newest points of the disk clones that had begun by `chosen`, or of their originals. The newest comes first.
@@ -126,7 +130,11 @@ pub(super) fn is_shared(listing: &Listing, own: Writer) -> bool {
         let mut branched = listing.points.iter().filter(|point| point.is_branched && point.run.history == own.history);
         branched.any(|point| point.record.is_some() && !point.is_left_out_by(&owner))
     });
-    is_left_out(listing, own) || has_clone || live_heads_beside(&listing.points, own).next().is_some()
+    let has_manual_copy = listing.points.iter().any(is_unsettled_manual_copy);
+    is_left_out(listing, own)
+        || has_clone
+        || has_manual_copy
+        || live_heads_beside(&listing.points, own).next().is_some()
 }
 
 /// The newest points of the recorded writers that have not ended, except for `own`.

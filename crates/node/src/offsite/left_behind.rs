@@ -42,17 +42,29 @@ pub(super) fn find(
 /// # Errors
 /// `Partition` if one does not serve.
 pub(super) fn find_for(bucket: &Bucket, listing: &Listing, source: &mut dyn Source) -> Result<Option<Point>, Error> {
+    find(bucket, listing, None, &mut |id| current_meta(id, source))
+}
+
+/// Whether a running server is known to lack writes of a manual point. A damaged point or a partition that does not
+/// serve shows nothing.
+pub(super) fn has_foreign_writes(bucket: &Bucket, point: &Point, source: &mut dyn Source) -> Result<bool, Error> {
+    match any_partition(bucket, point, &mut |id| current_meta(id, source), lacks_entries) {
+        Err(error) if error.is_damage() || matches!(error, Error::Partition { .. }) => Ok(false),
+        found => found,
+    }
+}
+
+/// The metadata of a new checkpoint of a running server's partition.
+fn current_meta(id: PartitionId, source: &mut dyn Source) -> Result<Option<CheckpointMeta>, Error> {
     let topology = source.topology();
     let spools = active_spools(&topology);
-    find(bucket, listing, None, &mut |id| {
-        // The control group shows the creation of a spool that this server never had.
-        if matches!(id, PartitionId::Spool(spool) if !spools.contains(&spool) || is_unused_spool(id, &topology)) {
-            return Ok(None);
-        }
-        let name = id.owner().to_string();
-        let export = source.pin(id).map_err(|why| Error::partition(&name, why))?;
-        export.map(|export| export_meta(id, &*export).map_err(|why| Error::partition(&name, why))).transpose()
-    })
+    // The control group shows the creation of a spool that this server never had.
+    if matches!(id, PartitionId::Spool(spool) if !spools.contains(&spool) || is_unused_spool(id, &topology)) {
+        return Ok(None);
+    }
+    let name = id.owner().to_string();
+    let export = source.pin(id).map_err(|why| Error::partition(&name, why))?;
+    export.map(|export| export_meta(id, &*export).map_err(|why| Error::partition(&name, why))).transpose()
 }
 
 /// Must precede the first point of `writer`. A second writer displaces nothing, so it leaves no marker.

@@ -14,7 +14,7 @@ use super::origin::left_out_heads;
 use super::packer::{Packer, Sizes};
 use super::partition::{CheckpointMeta, restores_in};
 use super::point::{Kind, Point, Run, owner_record, tips};
-use super::record::{Reason, Record};
+use super::record::Record;
 use super::writer::Line;
 use crate::api::offsite::History;
 use crate::backup::reader::store_folder;
@@ -114,12 +114,9 @@ pub fn upload_manual(
             // See `Point::ordered_at`.
             run.began_ms = time.0.max(last.time.0);
         }
-        if let Some(owner) = last.record
-            && (lacks_writes || continues_left_out_line(bucket, &listing, &last, &meta_of)?)
-        {
+        if last.record.is_some() && (lacks_writes || continues_left_out_line(bucket, &listing, &last, &meta_of)?) {
             // The record comes first, so that an interruption leaves no copy's point that a restore would take.
-            let number = listing.next_record_number();
-            let record = Record { number, reason: Reason::Second, writer: run.writer(), at: time, host: None, ..owner };
+            let record = Record::of_manual_copy(listing.next_record_number(), run.writer(), time);
             bucket.put_markers(POINTS, [record.name()])?;
         }
     }

@@ -56,6 +56,11 @@ pub(super) struct Record {
 }
 
 impl Record {
+    /// The record which says that a manual point is a second writer's.
+    pub fn of_manual_copy(number: u64, writer: Writer, at: Millis) -> Self {
+        Self { number, reason: Reason::Second, writer, at, host: None, next_takeover: None, is_cluster: true }
+    }
+
     pub fn name(&self) -> String {
         let Self { number, reason, writer: Writer { history, line }, at, host, .. } = *self;
         let host = host.unwrap_or(0);

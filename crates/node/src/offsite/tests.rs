@@ -570,7 +570,7 @@ fn manual_point_is_the_default_until_the_owner_ends_it() {
 }
 
 #[test]
-fn manual_point_of_a_second_writer_is_only_named() {
+fn manual_point_of_a_second_writer_is_reported_but_not_restored() {
     let listing = listing_of(&Vec::from_iter(include_str!("../../golden/offsite-owners-11.txt").lines()));
     let [own, manual] = listing.points[..] else { panic!("two points") };
     for at in [None, Some(Millis(30_000))] {
@@ -579,7 +579,7 @@ fn manual_point_of_a_second_writer_is_only_named() {
     }
     assert_eq!(lines_after(&listing.points, own.time), [[], []]);
     assert_eq!(choice::manual_points_since(&listing.points, own.time), []);
-    assert!(!choice::is_shared(&listing, own.writer()));
+    assert!(choice::is_shared(&listing, own.writer()) && !choice::is_left_out(&listing, own.writer()));
 }
 
 #[test]

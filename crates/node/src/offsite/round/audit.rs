@@ -3,10 +3,12 @@
 use super::{Rounds, Usage, is_damaged};
 use crate::offsite::bucket::POINTS;
 use crate::offsite::error::Error;
+use crate::offsite::listing::Listing;
 use crate::offsite::manifest::{PackId, Range};
 use crate::offsite::point::{Kind, Point};
+use crate::offsite::record::Record;
 use crate::offsite::source::Source;
-use crate::offsite::{branch, choice, line, ownership, stray_runs};
+use crate::offsite::{branch, choice, left_behind, line, ownership, stray_runs};
 use highwater_cluster::PartitionId;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,6 +44,9 @@ impl Rounds {
             self.bucket.put_markers(POINTS, markers)?;
             listing = self.bucket.listing()?;
         }
+        if self.record_manual_copies(&listing, source)? {
+            listing = self.bucket.listing()?;
+        }
         let is_listed = |own: Point| {
             listing.points.iter().any(|point| {
                 Point { record: own.record, is_branched: own.is_branched, past: own.past, ..*point } == own
@@ -54,12 +59,40 @@ impl Rounds {
         self.newer_manual_points.clear();
         // A manual point may have a copy's data, so the owner adds a point after it. A partial one must not displace it.
         if !is_left_out && self.manifest.defects().is_empty() {
-            let since = self.point.map_or(source.wall(), |own| own.time.min(source.wall()));
-            self.newer_manual_points = choice::manual_points_since(&listing.points, since);
+            self.newer_manual_points = self.find_newer_manual_points(&listing, source);
             self.is_manifest_lost |= !self.newer_manual_points.is_empty();
         }
         self.rivals_checked_at = source.monotonic();
         Ok(())
+    }
+
+    fn find_newer_manual_points(&self, listing: &Listing, source: &dyn Source) -> Vec<Point> {
+        let since = self.point.map_or(source.wall(), |own| own.time.min(source.wall()));
+        choice::manual_points_since(&listing.points, since)
+    }
+
+    /// Makes a second writer of each new manual point with writes that the owner lacks, and returns whether there was one.
+    ///
+    /// A server that has kept running has every write of its own backups. A point from before the run's first shows no
+    /// copy, because the server may have been rolled back or restored since.
+    fn record_manual_copies(&self, listing: &Listing, source: &mut dyn Source) -> Result<bool, Error> {
+        let may_displace = self.has_written() && self.manifest.defects().is_empty();
+        if !may_displace || choice::is_left_out(listing, self.run.writer()) {
+            return Ok(false);
+        }
+        let mut records = Vec::new();
+        for (manual, number) in
+            self.find_newer_manual_points(listing, source).iter().zip(listing.next_record_number()..)
+        {
+            if left_behind::has_foreign_writes(&self.bucket, manual, source)? {
+                records.push(Record::of_manual_copy(number, manual.writer(), manual.time).name());
+            }
+        }
+        if records.is_empty() {
+            return Ok(false);
+        }
+        self.bucket.put_markers(POINTS, records)?;
+        Ok(true)
     }
 
     /// Ends the lines of the manual points that are older than `point`, although their times say otherwise. They must

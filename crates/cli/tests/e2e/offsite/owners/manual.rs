@@ -1,7 +1,7 @@
 //! Manual backups into a prefix that has an owner.
 
-use super::{restore, staging_for, with_complete_copy, with_older_copy};
-use crate::fixture::{Server, copy_folder, folder, highwater, text};
+use super::{restore, staging_for, wait_until_shared, with_complete_copy, with_older_copy};
+use crate::fixture::{Server, copy_folder, folder, highwater, text, wait_for};
 use crate::offsite::{Bucket, append, append_and_wait};
 use crate::pds::base;
 use crate::shim::{self, Injected};
@@ -386,4 +386,58 @@ fn backup_through_a_node_whose_clock_is_ahead_is_no_copy() {
     assert_eq!(upload(Some(&points_before)), ("old real".to_owned(), false));
     // The same backup is a copy's if those writes were stored before it began.
     assert_eq!(upload(None), ("old real".to_owned(), true));
+}
+
+/// Regression: only restores named the copy, and the owner's status stayed healthy.
+#[test]
+fn owner_reports_the_manual_backup_of_a_second_writer_until_a_takeover() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut production, mut staging] = with_older_copy(&bucket);
+    staging.options.clear();
+    staging.restart();
+    bucket.run(&["backup", &base(&staging)], &[]).fails(0, &["only with --point"]);
+    production.restart();
+    wait_until_shared(&production, true);
+    highwater(["backup", "take-over", "--url", &base(&production)]).ok();
+    wait_until_shared(&production, false);
+}
+
+/// Regression: a copy that lacked nothing was never reported, and a restore took its backup for the owner's own.
+#[test]
+fn running_owner_tells_the_manual_backup_of_a_test_restore_from_its_own() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    // An idle owner looks at the bucket every 40 s. With a short retention it also does so after each point, and it
+    // then looks at the backups from a clock that is ahead.
+    let mut production = Server::new(folder.path());
+    production.options =
+        [&bucket.flags("100ms")[..], &["--offsite-keep", "1s"]].concat().into_iter().map(str::to_owned).collect();
+    production.restart();
+    append_and_wait(&base(&production), "old ");
+
+    let opened = highwater_server::bucket::open(&bucket.url, Some(&bucket.key)).expect("it opens");
+    let upload_from = |server: &Server, name: &str| {
+        let (disk, taken) = (OsDisk::new(), folder.path().join(name));
+        highwater(["backup", &base(server), text(&taken)]).ok();
+        let mut ahead = Manifest::read(&disk, &taken).expect("read");
+        ahead.began_ms += 3_600_000;
+        std::fs::write(taken.join(manifest::NAME), ahead.encode()).expect("written");
+        upload_backup(&opened, &disk, &taken, &[], false, &mut SystemRandom, &mut |_| {}).expect("uploaded");
+    };
+    upload_from(&production, "own");
+    append_and_wait(&base(&production), "real");
+    let (output, _) = wait_for("the owner's point", || Some(restore(&bucket)).filter(|(_, notes)| notes == "old real"));
+    assert!(!output.stderr.contains("warning"), "{}", output.stderr);
+    wait_until_shared(&production, false);
+
+    let mut staging = staging_for(&production, &bucket);
+    staging.options.clear();
+    bucket.run(&["restore", "--data", text(&staging.data)], &[]).ok();
+    staging.restart();
+    append(&base(&staging), " test");
+    upload_from(&staging, "copy");
+    append_and_wait(&base(&production), " too");
+    wait_until_shared(&production, true);
+    assert_restores_with(&bucket, "This restore follows the backup's owner", ["old real too", "old real test"]);
 }

@@ -148,3 +148,34 @@ fn wal_that_another_database_has_used_is_not_read_for_the_deleted_one() {
     gated.capture.ends(1, "file_replaced");
     assert_eq!(place.restored("URL/tenant/a.db"), "1,2");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn program_can_delete_only_the_file_and_create_it_again_beside_its_old_connection() {
+    for (flags, waits) in [("", false), ("", true), ("--files", false)] {
+        let (place, gated, open) = with_open_tenant(flags, "WAL");
+        delete_files(&place, &[""]);
+        if waits {
+            confirm(&gated);
+        }
+        let new = Connection::open(place.path(TENANT)).unwrap();
+        new.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 7 AS n").unwrap();
+        for row in [8, 9] {
+            new.execute_batch(&insert(row)).unwrap();
+            confirm(&gated);
+        }
+        assert_eq!(place.restored("URL/tenant/a.db"), "7,8,9");
+
+        // SQLite may refuse this, but no response passes it if it is written to the deleted `-wal`.
+        if open.execute_batch("PRAGMA user_version = 1").is_ok() {
+            let (client, mut response) = gated.connection();
+            drop(response.write_all(b"saved\n"));
+            assert_ne!(line(&client), Ok("saved\n".to_owned()));
+            gated.capture.ends(1, "file_replaced");
+        } else {
+            drop(open);
+            confirm(&gated);
+        }
+        assert_eq!(place.restored("URL/tenant/a.db"), "7,8,9");
+    }
+}

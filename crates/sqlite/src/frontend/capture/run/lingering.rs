@@ -45,13 +45,17 @@ impl Capture {
     }
 
     /// Logs what a database that has left its name has had since the last commit that was logged, so that it can linger.
-    /// Only the first call does, because a further commit must stop the program.
+    /// While that name is vacant, only the first call does, because a further commit must stop the program.
     pub fn log_remains(&self) {
+        let is_complete = self.lingers() || self.as_replaced().is_some();
         let mut queue = lock(&self.shared.queue);
         let progress = queue.machine.progress();
-        queue.has_read_remains |= self.has_every_commit(&queue);
+        queue.has_read_remains |= is_complete;
         // Only one thread may write the mirror.
-        if !progress.is_stopped || progress.is_working || std::mem::replace(&mut queue.has_read_remains, true) {
+        if is_complete || !progress.is_stopped || progress.is_working {
+            return;
+        }
+        if std::mem::replace(&mut queue.has_read_remains, true) && self.is_missing() {
             return;
         }
         let (Some(source), Some(mirror)) = (queue.source.clone(), self.shared.mirror.get()) else { return };
@@ -77,8 +81,8 @@ impl Capture {
         Ok(remains.last_mark())
     }
 
-    /// For a database that would linger if no other file had taken its name. `None` if the new file would get the
-    /// old one's `-wal` or `-shm`.
+    /// For a database that would linger if no other file had taken its name. `None` if its commits are counted in a
+    /// `-shm` that the new file would get.
     #[must_use]
     pub fn as_replaced(&self) -> Option<ReplacedFile> {
         let queue = lock(&self.shared.queue);

@@ -111,8 +111,6 @@ pub(crate) struct Reader {
     pub was_used: bool,
     /// A connection has followed the end.
     was_reopened: bool,
-    /// Another database may have had the name of its `-wal`, and written to that.
-    pub(super) has_lent_wal: bool,
     last: Last,
     /// No event has reported a write since this stamp.
     quiet_stamp: Option<Stamp>,
@@ -153,7 +151,6 @@ impl Reader {
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
             was_reopened: false,
-            has_lent_wal: false,
             last: Last::Closed,
             quiet_stamp: None,
             baseline: None,
@@ -318,7 +315,7 @@ impl Reader {
             if ends_copy && self.stray_writer.is_open() {
                 self.stray_writer = StrayWriter::Done;
             }
-            self.follow_wal_name(&event);
+            self.follow_wal_owner(&event);
             match self.state.ending() {
                 None => self.apply(event)?,
                 Some(_) => self.apply_after_end(&event)?,

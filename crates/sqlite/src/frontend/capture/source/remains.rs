@@ -2,6 +2,7 @@
 
 use super::reader::Reader;
 use super::state::Ending;
+use super::wal::Owner;
 use super::{Mark, Source};
 use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::frontend::capture::platform::{Event, Files, Guard, Handle, Logs, Part, Signal};
@@ -29,7 +30,15 @@ impl Source {
     /// The mark of the last snapshot. `None` if a commit has followed it.
     pub fn last_mark(&self) -> Option<Mark> {
         // First, so that the poll finds any commit which the mark counts.
-        let mark = self.reader().mark();
+        let clock = self.files.file_clock();
+        let reader = self.reader();
+        let mark = match (reader.mark(), reader.wal_file()) {
+            (Mark::Unknown, Some(wal)) => {
+                Mark::Unwritten(wal.clone(), wal.version().ok().filter(|version| version.is_settled(clock))?)
+            }
+            (mark, _) => mark,
+        };
+        drop(reader);
         self.is_current().then_some(mark)
     }
 
@@ -41,30 +50,39 @@ impl Source {
 
 impl Reader {
     /// Precedes the effect of each event.
-    pub(super) fn follow_wal_name(&mut self, event: &Event) {
-        let Some(wal) = self.wal.as_mut().filter(|wal| !wal.has_left) else { return };
-        match event {
-            Event::Removed(Part::Wal) => wal.has_left = true,
-            Event::Created(Part::Database) => self.has_lent_wal = true,
-            // The lost events may have been those of a replacement, unless the file is found in place.
-            Event::Found(_) => {
-                self.has_lent_wal |= self.state.ending().is_some() || !self.is_in_place().unwrap_or(false);
-            }
-            _ => {}
+    pub(super) fn follow_wal_owner(&mut self, event: &Event) {
+        let Some(owner) = self.wal.as_ref().map(|wal| wal.owner) else { return };
+        let has_left = || self.state.ending().is_some() || !self.is_in_place().unwrap_or(false);
+        let owner = match (owner, event) {
+            (Owner::FirstForGood | Owner::Unknown, _) => return,
+            (_, Event::Removed(Part::Wal)) => Owner::FirstForGood,
+            (_, Event::Created(Part::Database)) => Owner::AboutToChange,
+            (Owner::AboutToChange, Event::Written(Part::Wal)) => Owner::Unknown,
+            // The lost events may have been those of a replacement.
+            (_, Event::Found(_)) if has_left() => Owner::Unknown,
+            _ => return,
+        };
+        if let Some(wal) = &mut self.wal {
+            wal.owner = owner;
         }
     }
 
     fn own_logs(&self) -> Option<Logs> {
         // Nothing shows whether that transaction has committed.
         let was_committing = self.journal.as_ref().is_some_and(|journal| journal.has_written);
-        if !matches!(self.state.ending(), Some(Ending::Left { .. })) || self.has_lent_wal || was_committing {
+        if !matches!(self.state.ending(), Some(Ending::Left { .. })) || was_committing {
             return None;
         }
-        match Vec::from_iter(self.wals())[..] {
-            [] => Some(Logs::new()),
-            [wal] => Some([(Part::Wal, wal.file.clone()?), (Part::Index, wal.shm.clone()?)].into()),
-            _ => None,
-        }
+        let wal = match Vec::from_iter(self.wals())[..] {
+            [] => return Some(Logs::new()),
+            [wal] if matches!(wal.owner, Owner::FirstSoFar | Owner::FirstForGood) => wal,
+            _ => return None,
+        };
+        let (file, shm) = (wal.file.clone()?, wal.shm.clone()?);
+        // SQLite deletes the `-wal` beside a new, empty database, but builds its index in the old `-shm`.
+        let is_index_in_place = self.files.version(Part::Index).ok()?.is_some_and(|found| found.identity == shm.id());
+        let may_be_rebuilt = wal.owner == Owner::FirstForGood && is_index_in_place;
+        Some([(Part::Wal, file)].into_iter().chain((!may_be_rebuilt).then_some((Part::Index, shm))).collect())
     }
 }
 

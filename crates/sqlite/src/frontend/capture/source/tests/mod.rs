@@ -34,6 +34,7 @@ struct Run {
     transactions: u32,
     comparisons: u32,
     scans: u32,
+    remains: u32,
 }
 
 impl Run {
@@ -42,7 +43,8 @@ impl Run {
         Self::act_until(&kernel, Action::Rename { is_wal: mode.is_wal() }, |_| false);
         let source = Source::open(kernel.clone()).unwrap().unwrap();
         let mirror = Database::default();
-        let mut run = Self { seed, kernel, source, mirror, position: 1, transactions: 0, comparisons: 0, scans: 0 };
+        let mut run =
+            Self { seed, kernel, source, mirror, position: 1, transactions: 0, comparisons: 0, scans: 0, remains: 0 };
         run.confirm();
         run.act(&[Action::Open(mode)]);
         Self { comparisons: 0, scans: 0, ..run }
@@ -123,8 +125,21 @@ impl Run {
         let has_cause = self.kernel.world().program.actions[1..].iter().any(is_cause);
         let has_lost_wal = self.source.reader().state.ending() == Some(Ending::WalLost);
         self.require(has_cause && !has_lost_wal, "only a replacement ends a capture");
+        self.store_remains();
         self.kernel.distrust_events();
         self.source = Source::open(self.kernel.clone()).unwrap().unwrap();
+    }
+
+    /// What is read of a file that has left its name is a committed state too.
+    fn store_remains(&mut self) {
+        let Some(remains) = self.source.remains() else { return };
+        let mut last = Database::default();
+        if let Ok(snapshot) = remains.compare(&mut last)
+            && self.source.has_own_remains()
+        {
+            self.store(last, snapshot.view.pages);
+            self.remains += 1;
+        }
     }
 
     /// Returns whether the mirror has everything that the poll has found.
@@ -196,6 +211,8 @@ struct Coverage {
     leases: u32,
     created_journals: u32,
     kills: u32,
+    /// Files that were read after they had left their names.
+    remains: u32,
 }
 
 fn simulate_all(modes: &[Mode]) -> Coverage {
@@ -207,9 +224,10 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
         coverage.partial_comparisons += run.comparisons - run.scans;
         coverage.leases += run.kernel.world().leases;
         coverage.created_journals += run.kernel.world().created_journals;
+        coverage.remains += run.remains;
         coverage.kills += run.kernel.world().program.kills;
     }
-    assert!(coverage.kills > 100);
+    assert!(coverage.kills > 100 && coverage.remains > 0);
     coverage
 }
 

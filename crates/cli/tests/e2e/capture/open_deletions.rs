@@ -179,3 +179,15 @@ fn program_can_delete_only_the_file_and_create_it_again_beside_its_old_connectio
         assert_eq!(place.restored("URL/tenant/a.db"), "7,8,9");
     }
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn commit_just_before_its_folder_is_moved_out_is_stored_and_confirmed() {
+    let (place, gated, open) = with_open_tenant("", "WAL");
+    unseen(&gated, || {
+        open.execute_batch(&insert(3)).unwrap();
+        fs::rename(place.path("data/tenant"), place.path("archive")).unwrap();
+    });
+    confirm(&gated);
+    assert_eq!(place.restored("URL/tenant/a.db"), "1,2,3");
+}

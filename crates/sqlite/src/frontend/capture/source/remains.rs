@@ -2,8 +2,9 @@
 
 use super::reader::Reader;
 use super::state::Ending;
-use super::wal::Owner;
+use super::wal::{Owner, Wal};
 use super::{Mark, Source};
+use crate::formats::layout::Layout;
 use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::frontend::capture::platform::{Event, Files, Guard, Handle, Logs, Part, Signal};
 use std::io::{self, ErrorKind};
@@ -67,6 +68,12 @@ impl Reader {
         }
     }
 
+    /// Whether the `-wal` is where SQLite would look for it now, as after a move of their folder.
+    fn is_beside(&self, wal: &Wal) -> bool {
+        let expected = self.database.path().map(|path| Layout::of(&path).sidecar(Part::Wal.suffix()));
+        expected.is_some() && wal.file.as_ref().and_then(|file| file.path()) == expected
+    }
+
     fn own_logs(&self) -> Option<Logs> {
         // Nothing shows whether that transaction has committed.
         let was_committing = self.journal.as_ref().is_some_and(|journal| journal.has_written);
@@ -75,7 +82,7 @@ impl Reader {
         }
         let wal = match Vec::from_iter(self.wals())[..] {
             [] => return Some(Logs::new()),
-            [wal] if matches!(wal.owner, Owner::FirstSoFar | Owner::FirstForGood) => wal,
+            [wal] if matches!(wal.owner, Owner::FirstSoFar | Owner::FirstForGood) || self.is_beside(wal) => wal,
             _ => return None,
         };
         let (file, shm) = (wal.file.clone()?, wal.shm.clone()?);

@@ -326,7 +326,12 @@ impl Handle for Descriptor {
     }
 
     fn version(&self) -> io::Result<Version> {
-        panic!("every name can be examined")
+        let identity = self.id();
+        self.with("version", |inode| Version {
+            identity,
+            bytes: inode.bytes.len() as u64,
+            changed_at: inode.changed_at,
+        })
     }
 
     fn other_lock(&self, bytes: Range<u64>) -> io::Result<Access> {

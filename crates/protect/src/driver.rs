@@ -76,7 +76,7 @@ impl<F: Files, H: Host> Driver<F, H> {
     ///
     /// Nothing else runs meanwhile, so no round passes a member whose event was read but not yet acted on.
     pub fn step(&mut self, now_ms: u64, input: Input<H::Handle>) -> Decision<H::Handle> {
-        let mut outputs = self.machine.step(now_ms, input);
+        let mut outputs = self.step_machine(now_ms, input);
         outputs.reverse();
         while let Some(output) = outputs.pop() {
             let result = match output {
@@ -91,10 +91,17 @@ impl<F: Files, H: Host> Driver<F, H> {
                     Input::Failed(error)
                 }
             };
-            outputs.extend(self.machine.step(now_ms, input).into_iter().rev());
+            outputs.extend(self.step_machine(now_ms, input).into_iter().rev());
         }
         // A round that fails in any way confirms nothing.
         Decision::Reset
+    }
+
+    fn step_machine(&mut self, now_ms: u64, input: Input<H::Handle>) -> Vec<Output<H::Handle>> {
+        if let (Input::Joined(file, Origin::Found | Origin::Created, _), Some(tree)) = (&input, &mut self.tree) {
+            tree.follow_links_to(file);
+        }
+        self.machine.step(now_ms, input)
     }
 
     fn perform(&mut self, output: Output<H::Handle>) -> Result<Option<Input<H::Handle>>> {

@@ -43,6 +43,8 @@ pub(crate) struct Tree<F> {
     pub revisited: BTreeSet<PathBuf>,
     /// The names that databases have left, under which an empty file is a database too.
     pub freed: BTreeSet<PathBuf>,
+    /// The symbolic links to outside folders through which a database is captured.
+    followed: BTreeSet<PathBuf>,
     /// The header with which each [unsupported](Uncovered::Unsupported) database was found.
     headers: BTreeMap<PathBuf, Vec<u8>>,
     /// The catalog covers what is no database.
@@ -69,6 +71,7 @@ impl<F: Files> Tree<F> {
             doubtful: BTreeMap::new(),
             revisited: BTreeSet::new(),
             freed: BTreeSet::new(),
+            followed: BTreeSet::new(),
             headers: BTreeMap::new(),
             has_catalog: false,
             stored: stored::StoredFiles::default(),
@@ -108,8 +111,21 @@ impl<F: Files> Tree<F> {
     }
 
     fn walk(&mut self, paths: Vec<PathBuf>, is_member: &dyn Fn(&Path) -> bool) -> Result<Found> {
-        let Self { files, root, excluded, has_catalog, .. } = self;
-        Walk { files, root, excluded, has_catalog: *has_catalog, is_member }.run(paths)
+        let Self { files, root, excluded, has_catalog, followed, .. } = self;
+        Walk { files, root, excluded, has_catalog: *has_catalog, followed, is_member }.run(paths)
+    }
+
+    /// Watches the folder of a member that is behind a symbolic link. The program creates its next database there too.
+    pub fn follow_links_to(&mut self, member: &Path) {
+        // A catalog stores the link, and so could not restore a folder of that name.
+        if self.has_catalog {
+            return;
+        }
+        for folder in member.ancestors().skip(1).take_while(|it| it.starts_with(&self.root) && *it != self.root) {
+            if self.files.kind(folder).is_ok_and(|kind| kind == Kind::Link) && self.followed.insert(folder.to_owned()) {
+                self.revisited.insert(folder.to_owned());
+            }
+        }
     }
 
     /// Makes [`Self::changes`] report the next change to any of a member's files. Returns whether it can.

@@ -36,6 +36,8 @@ pub(crate) struct Walk<'a, F> {
     pub excluded: &'a Exclusions,
     /// The catalog covers what is no database.
     pub has_catalog: bool,
+    /// The symbolic links that count as folders.
+    pub followed: &'a BTreeSet<PathBuf>,
     /// Whether a file is being captured, and so needs no examination.
     pub is_member: &'a dyn Fn(&Path) -> bool,
 }
@@ -121,6 +123,10 @@ impl<F: Files> Walk<'_, F> {
         match kind {
             Kind::Directory => self.examine_directory(path, unread, found).map(|()| None),
             Kind::File => self.examine_file(path, found),
+            // The final slash makes a watch follow the link.
+            Kind::Link if self.is_followed(path) => {
+                self.examine_directory(&path.join(""), unread, found).map(|()| None)
+            }
             Kind::Link => Ok(Some(self.examine_link(path))),
             Kind::Special => Ok(Some(Uncovered::Empty)),
         }
@@ -193,6 +199,12 @@ impl<F: Files> Walk<'_, F> {
         };
         let databases = SQLITE_SUFFIXES.iter().filter_map(|suffix| without_suffix(path, suffix));
         databases.chain(classify::without_super_journal_suffix(path)).any(may_be_database)
+    }
+
+    /// The link may lead elsewhere by now. No path of the directory may be found under a second name.
+    fn is_followed(&self, link: &Path) -> bool {
+        let is_apart = |target: PathBuf| !target.starts_with(self.root) && !self.root.starts_with(target);
+        self.followed.contains(link) && self.files.resolve(link).is_ok_and(is_apart)
     }
 
     fn examine_link(&self, path: &Path) -> Uncovered {

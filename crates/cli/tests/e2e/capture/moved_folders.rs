@@ -123,3 +123,29 @@ fn new_machine_names_the_old_database_that_it_restores_in_place_of_a_link() {
     gated.capture.stop();
     place.run("protect URL new/ -- true").fails(0, &["were deleted during an earlier run", "d/a.db"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn linked_folder_is_protected_whole_after_a_restart_and_can_come_back() {
+    let place = two_tenants();
+    place.run("protect URL data/ -- true").ok();
+    shell(&place, "mv d ../volume && ln -s ../volume d");
+    let gated = place.gated("URL data/");
+    let write = |name: &str, sql: &str, rows: &str| {
+        stock_write(&place.path("data").join(name), sql);
+        confirm(&gated);
+        assert_eq!(place.restored(&format!("URL/{name}")), rows, "{name}");
+    };
+    write("d/new.db", "CREATE TABLE t AS SELECT 2 AS n", "2");
+    shell(&place, "rm d/a.db");
+    confirm(&gated);
+    write("d/a.db", "CREATE TABLE t AS SELECT 3 AS n", "3");
+    for (row, script) in
+        [(4, "rm d && mv ../volume d"), (5, "mv d ../volume && ln -s ../volume d"), (6, "rm d && mv ../volume d")]
+    {
+        unseen(&gated, || shell(&place, script));
+        write("d/a.db", &format!("UPDATE t SET n = {row}"), &row.to_string());
+    }
+    gated.capture.stop();
+    assert_eq!(place.sql("URL data/", "data/d/a.db", ROWS).ok(), "6\n");
+}

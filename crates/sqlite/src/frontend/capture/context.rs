@@ -117,16 +117,15 @@ impl Context {
         }
     }
 
-    /// Its real path, and the one at which it may have been before a link took its folder's name.
-    pub fn paths(&self) -> impl Iterator<Item = &Path> {
-        std::iter::once(&*self.source.database).chain(self.link.as_deref())
+    /// Its path in a protected directory, which names its stream wherever a symbolic link leads.
+    pub fn member_path(&self) -> &Path {
+        self.link.as_deref().filter(|_| self.root().is_some()).unwrap_or(&self.source.database)
     }
 
     /// The database that had the source's name before it.
     pub fn predecessor(&self) -> Option<Predecessor> {
-        let file = &self.source.database;
-        let predecessors = &self.setup.as_ref()?.predecessors;
-        let of_this_run = self.paths().find_map(|path| lock(predecessors).get(path).cloned());
+        let file = self.member_path();
+        let of_this_run = lock(&self.setup.as_ref()?.predecessors).get(file).cloned();
         let of_earlier_run = Predecessor { meta: None, checksums: Vec::new(), has_moved: false };
         of_this_run.or_else(|| self.file_guard()?.was_deleted(file).then_some(of_earlier_run))
     }

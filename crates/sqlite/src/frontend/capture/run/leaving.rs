@@ -36,7 +36,7 @@ impl Capture {
     pub fn leave(&self) {
         let end = self.shared.end.get_or_init(|| {
             Arc::new(End {
-                name: self.context.source.database.clone(),
+                name: self.context.member_path().to_owned(),
                 file: self.shared.source().map(|source| source.database.id()),
                 folder: self.shared.folder,
                 has_moved: self.has_moved(),

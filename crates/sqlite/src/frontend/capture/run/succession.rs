@@ -31,7 +31,7 @@ pub(crate) fn take_folder(context: &Context) -> bool {
     let (file, folder) = (context.file_in_place(), Identity::at(&context.folder));
     let mut has_come_with_file = false;
     for end in ends {
-        if context.paths().any(|path| path == end.name) {
+        if end.name == context.member_path() {
             end.cede_folder();
             lock(&context.awaited_ends).push(end);
         } else if folder.is_some() && end.folder == folder {
@@ -122,7 +122,7 @@ pub(crate) fn resume(context: &Context) {
         && !state.replaces.is_empty()
     {
         let predecessor = Predecessor { meta: None, checksums: state.replaces, has_moved: false };
-        lock(&setup.predecessors).entry(context.source.database.clone()).or_insert(predecessor);
+        lock(&setup.predecessors).entry(context.member_path().to_owned()).or_insert(predecessor);
     }
 }
 

@@ -139,6 +139,9 @@ impl DirectoryStart<'_> {
             Err(error) => return Err(error),
         };
         let is_listed = listed.is_some();
+        if !is_listed && !remembered.had_files_at(url) {
+            moved::add_linked(&mut found, directory);
+        }
         let mut files = listed.unwrap_or_default();
         let record = self.check_ownership(is_listed, !files.is_empty())?;
         if !self.stored.is_empty() {

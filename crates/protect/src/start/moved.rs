@@ -45,13 +45,22 @@ pub(super) fn discard_mirrors(found: &mut Found, directory: &Directory, options:
     Ok(())
 }
 
+/// Whether the mirror beside `file` is that of the stream of its name.
+fn has_own_mirror(file: &Path, directory: &Directory) -> bool {
+    let own_url = directory.name(file).ok().and_then(|name| StreamUrl::parse(&name.url).ok());
+    bound_url(file).zip(own_url).is_some_and(|(bound_url, own_url)| bound_url == own_url.as_str())
+}
+
+/// Adds the members behind symbolic links to the captured ones. Without a listing, only their mirrors show them.
+pub(super) fn add_linked(found: &mut Found, directory: &Directory) {
+    let is_member = |file: &&PathBuf| directory.covers(file) && has_own_mirror(file, directory);
+    found.captured.extend(found.linked.iter().filter(is_member).cloned());
+}
+
 /// Removes what a start with a wrong URL has downloaded before it was refused. A database that was captured to this URL
 /// shows that it is the right one.
 pub(super) fn discard_foreign_downloads(found: &mut Found, directory: &Directory) {
-    let is_bound_here = |file: &Path| {
-        let own_url = directory.name(file).ok().and_then(|name| StreamUrl::parse(&name.url).ok());
-        bound_url(file).zip(own_url).is_some_and(|(bound_url, own_url)| bound_url == own_url.as_str())
-    };
+    let is_bound_here = |file: &Path| has_own_mirror(file, directory);
     let missing = found.captured.difference(&found.databases);
     let foreign = Vec::from_iter(missing.filter(|file| is_only_downloaded(file) && !is_bound_here(file)).cloned());
     if foreign.is_empty() || !found.databases.iter().any(|file| is_bound_here(file)) {

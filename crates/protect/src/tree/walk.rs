@@ -23,6 +23,8 @@ pub(crate) struct Found {
     pub captured: BTreeSet<PathBuf>,
     /// The same for files that the extension replicates.
     pub bound: BTreeSet<PathBuf>,
+    /// The paths through symbolic links of outside files that have a stream, which may be another application's.
+    pub linked: BTreeSet<PathBuf>,
     /// Files that are no databases, although their names have a capture folder.
     pub displacing: BTreeSet<PathBuf>,
     /// The folders that have, or have had, a run with `--files`.
@@ -127,7 +129,7 @@ impl<F: Files> Walk<'_, F> {
             Kind::Link if self.is_followed(path) => {
                 self.examine_directory(&path.join(""), unread, found).map(|()| None)
             }
-            Kind::Link => Ok(Some(self.examine_link(path))),
+            Kind::Link => Ok(Some(self.examine_link(path, found))),
             Kind::Special => Ok(Some(Uncovered::Empty)),
         }
     }
@@ -207,15 +209,21 @@ impl<F: Files> Walk<'_, F> {
         self.followed.contains(link) && self.files.resolve(link).is_ok_and(is_apart)
     }
 
-    fn examine_link(&self, path: &Path) -> Uncovered {
-        let mut unread = match self.files.resolve(path) {
+    fn examine_link(&self, link: &Path, found: &mut Found) -> Uncovered {
+        let target = match self.files.resolve(link) {
             Ok(target) if target.starts_with(self.root) => return Uncovered::Link,
-            target => VecDeque::from_iter(target),
+            Ok(target) => target,
+            Err(_) => return Uncovered::LinkOutside,
         };
+        let mut unread = VecDeque::from([target.clone()]);
         for _ in 0..LINKED_PATHS_MAX {
             let Some(path) = unread.pop_front() else { break };
             let is_ours = self.owner(&path).or_else(|| classify::bound_by(self.files, &path)).is_some();
-            let is_covered = is_ours || path == self.root || classify::has_stream(self.files, &path);
+            let has_stream = classify::has_stream(self.files, &path);
+            if has_stream && let Ok(relative) = path.strip_prefix(&target) {
+                found.linked.insert(link.iter().chain(relative).collect());
+            }
+            let is_covered = is_ours || path == self.root || has_stream;
             match self.files.kind(&path) {
                 _ if is_covered || self.is_accounted_for(&path) => {}
                 Ok(Kind::Directory) if unread.len() < LINKED_PATHS_MAX => {

@@ -149,3 +149,17 @@ fn linked_folder_is_protected_whole_after_a_restart_and_can_come_back() {
     gated.capture.stop();
     assert_eq!(place.sql("URL data/", "data/d/a.db", ROWS).ok(), "6\n");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn linked_folder_is_protected_after_a_start_in_an_outage() {
+    let mut place = two_tenants();
+    place.run("protect URL data/ -- true").ok();
+    shell(&place, "mv d ../volume && ln -s ../volume d");
+    place.set_down(true);
+    let gated = place.gated("URL data/ --timeout-s 1");
+    place.set_down(false);
+    stock_write(&place.path("data/d/a.db"), &insert(2));
+    confirm(&gated);
+    assert_eq!(place.restored("URL/d/a.db"), "1,2");
+}

@@ -153,7 +153,9 @@ fn linked_folder_is_protected_whole_after_a_restart_and_can_come_back() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn linked_folder_is_protected_after_a_start_in_an_outage() {
-    let mut place = two_tenants();
+    let mut place = Place::new(Kind::Server);
+    create(&place, "data/d/a.db", 1);
+    create(&place, "data/e/a.db", 5);
     place.run("protect URL data/ -- true").ok();
     shell(&place, "mv d ../volume && ln -s ../volume d");
     place.set_down(true);
@@ -162,4 +164,22 @@ fn linked_folder_is_protected_after_a_start_in_an_outage() {
     stock_write(&place.path("data/d/a.db"), &insert(2));
     confirm(&gated);
     assert_eq!(place.restored("URL/d/a.db"), "1,2");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn capture_follows_the_name_when_a_linked_folder_is_copied_elsewhere() {
+    for script in ["rm d && cp -a ../volume d", "cp -a ../volume ../next && ln -sfn ../next d"] {
+        let place = two_tenants();
+        place.run("protect URL data/ -- true").ok();
+        shell(&place, "mv d ../volume && ln -s ../volume d");
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        unseen(&gated, || shell(&place, script));
+        for (row, rows) in [(2, "1,2"), (3, "1,2,3")] {
+            stock_write(&place.path("data/d/a.db"), &insert(row));
+            confirm(&gated);
+            assert_eq!(place.restored("URL/d/a.db"), rows, "{script}");
+        }
+    }
 }

@@ -33,7 +33,12 @@ impl Capture {
     }
 
     fn ending(&self) -> Option<Ending> {
-        self.shared.source()?.ending()
+        let source = self.shared.source()?;
+        // The reader follows the real path, and so cannot see that a symbolic link leads elsewhere by now.
+        if self.context.member_path() != self.context.source.database && self.has_moved() {
+            source.reader().state.end(Ending::Left { was_open: true });
+        }
+        source.ending()
     }
 
     /// Whether the file is in place, but has been emptied while it was closed, has been away, or has lost its mirror.
@@ -86,7 +91,7 @@ impl Capture {
     }
 
     pub(super) fn has_moved(&self) -> bool {
-        self.shared.source().is_some_and(|it| Identity::at(&self.context.source.database) != Some(it.database.id()))
+        self.shared.source().is_some_and(|it| Identity::at(self.context.member_path()) != Some(it.database.id()))
     }
 
     /// After [`Self::finish_deleted`], whether even an empty file under its name would be a new database. One that was
@@ -117,7 +122,7 @@ impl Capture {
 
     /// A folder may have taken its name, or a file that of its folder, before capture has opened it.
     pub(super) fn is_missing(&self) -> bool {
-        match self.context.source.database.metadata() {
+        match self.context.member_path().metadata() {
             Ok(found) => found.is_dir(),
             Err(error) => matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory),
         }

@@ -161,6 +161,9 @@ impl Captures {
         let lingering = driver.machine.lingering().first().map(|file| verdict::of_lingering(file));
         self.warn_of_lingering(lingering.as_ref());
         if let Some(files) = &self.files {
+            if driver.machine.failure().is_some() {
+                files.note_failure(driver.machine.members().keys());
+            }
             files.show_postponed(postponed.as_ref().map(Condition::of).or_else(|| lingering.clone()));
         }
         match &postponed {

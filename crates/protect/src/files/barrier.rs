@@ -61,6 +61,8 @@ pub(crate) struct Barrier {
     rounds: AtomicUsize,
     /// The last cut is stored, so the databases may send all that they have.
     pub is_lifted: AtomicBool,
+    /// The program is being stopped, so no response passes any more.
+    pub has_failed: AtomicBool,
     pub(super) move_warnings: MoveWarnings,
 }
 
@@ -91,6 +93,7 @@ impl Barrier {
             retention: Mutex::default(),
             rounds: AtomicUsize::new(0),
             is_lifted: AtomicBool::new(false),
+            has_failed: AtomicBool::new(false),
             move_warnings: MoveWarnings::new(),
         })
     }
@@ -252,6 +255,10 @@ impl Barrier {
         self.has_cut.notify_all();
     }
 
+    fn passes_no_response(&self) -> bool {
+        self.has_ended() || self.has_failed.load(SeqCst)
+    }
+
     /// Rises while files are being stored.
     pub fn progress(&self) -> u64 {
         self.activity.progress.load(SeqCst)
@@ -275,7 +282,7 @@ impl Wait<'_> {
             if progress != barrier.progress() {
                 (progress, progressed_at) = (barrier.progress(), Instant::now());
             }
-            if barrier.has_ended() || progressed_at.elapsed() >= timeout {
+            if barrier.passes_no_response() || progressed_at.elapsed() >= timeout {
                 return false;
             }
             drop(barrier.has_cut.wait_timeout(watched, WAIT_POLL));
@@ -300,7 +307,7 @@ impl Wait<'_> {
                     progressed_at = measured_at;
                 }
             }
-            if self.barrier.has_ended() || progressed_at.elapsed() >= timeout {
+            if self.barrier.passes_no_response() || progressed_at.elapsed() >= timeout {
                 return false;
             }
             std::thread::sleep(COMMIT_POLL);

@@ -191,3 +191,43 @@ fn commit_just_before_its_folder_is_moved_out_is_stored_and_confirmed() {
     confirm(&gated);
     assert_eq!(place.restored("URL/tenant/a.db"), "1,2,3");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn last_commit_of_a_short_connection_is_stored_although_its_database_is_deleted_at_once() {
+    for (mode, deletes_folder) in [("WAL", false), ("WAL", true), ("DELETE", true)] {
+        let (place, gated, open) = with_open_tenant("", mode);
+        drop(open);
+        confirm(&gated);
+        unseen(&gated, || {
+            stock_write(&place.path(TENANT), &insert(3));
+            delete_files(&place, &[""]);
+            if deletes_folder {
+                fs::remove_dir_all(place.path("data/tenant")).unwrap();
+            }
+        });
+        confirm(&gated);
+        assert_eq!(place.restored("URL/tenant/a.db"), "1,2,3", "{mode}, {deletes_folder}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn slow_stop_after_a_commit_to_a_renamed_database_does_not_delete_it() {
+    let place = Place::new(Kind::Folder);
+    create(&place, MAIN, 1);
+    create(&place, TENANT, 1);
+    let open = Connection::open(place.path(TENANT)).unwrap();
+    open.execute_batch(&format!("PRAGMA journal_mode = WAL; {}", insert(2))).unwrap();
+    // Long enough for the deletions that wait to be written to the disk.
+    let mut run =
+        place.sidecar("URL data/ --files -- sh -c 'trap \"sleep 4; exit\" TERM; while :; do sleep 0.1; done'");
+    run.wait_for("the first upload has finished");
+    fs::rename(place.path(TENANT), place.path("data/tenant/a.old")).unwrap();
+    run.wait_for(WARNING);
+    open.execute_batch(&insert(3)).unwrap();
+    fs::write(place.path("data/page"), "").unwrap();
+    run.ends(1, "file_replaced");
+    drop(open);
+    assert_eq!(place.sql("URL data/", TENANT, super::site::ROWS).ok(), "1,2\n");
+}

@@ -103,6 +103,19 @@ impl Journal {
         lines
     }
 
+    /// The lines that take back the deletions of these paths, and of the folders above them.
+    pub fn keep(&mut self, names: impl Iterator<Item = Name>) -> String {
+        let mut lines = String::new();
+        for name in names {
+            for path in name.ancestors() {
+                if self.deleted.remove(&path).is_some() {
+                    lines += &line(false, &path);
+                }
+            }
+        }
+        lines
+    }
+
     /// Forgets what the store has. Returns whether all the lines so far have just become obsolete.
     pub fn forget(&mut self, is_stored: impl Fn(u64) -> bool) -> bool {
         self.unexamined.retain(|_, pass| !is_stored(*pass));
@@ -118,6 +131,18 @@ impl Journal {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn kept_database_is_not_deleted_with_its_folder() {
+        let [folder, database, other] = ["t", "t/a.db", "page"].map(|it| Name::parse(it.as_bytes()).unwrap());
+        let mut journal = Journal::default();
+        for name in [&folder, &database, &other] {
+            journal.note_event(name.clone(), FIRST_PASS);
+        }
+        let lines = journal.take_lines(|_| true) + &journal.keep([database.clone()].into_iter());
+        let recorded = Journal::decode(&lines);
+        assert!(!recorded.has(&database) && recorded.has(&other));
+    }
 
     #[test]
     fn database_counts_while_it_is_gone_even_if_its_capture_folder_is_not() {

@@ -20,6 +20,7 @@ use crate::error::{Error, Result};
 use crate::files::barrier::Barrier;
 use crate::files::catalog::HandoverId;
 use crate::files::local::plan::Origin;
+use crate::files::name::Name;
 use crate::files::opening::Opening;
 use crate::tree::files::{Files as _, OsFiles};
 use crate::words::counted;
@@ -28,6 +29,7 @@ use highwater_client::code::{Code, Coded as _};
 use highwater_sqlite::capture::{Condition, Event, FileGuard as _, Retention};
 use shared::Shared;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::path::PathBuf;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::Builder;
@@ -139,6 +141,16 @@ impl Running {
         // The verdict changes before a response passes a deletion that is not stored.
         if condition.is_some() && earlier != condition && self.shared.is_in_place() {
             self.shared.publish();
+        }
+    }
+
+    /// Invariant 10: the next start restores the `members` that are missing, because their loss may have ended the run.
+    pub fn note_failure<'a>(&self, members: impl Iterator<Item = &'a PathBuf>) {
+        let (barrier, folder) = (self.barrier(), self.shared.folder.locked());
+        if !barrier.has_failed.swap(true, SeqCst) {
+            let names = members.filter_map(|file| Name::within(&barrier.disk.root, file));
+            let lines = barrier.journal.locked().keep(names);
+            folder.append_to_journal(&lines);
         }
     }
 

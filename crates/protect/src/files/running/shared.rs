@@ -138,8 +138,8 @@ impl Shared {
     pub fn record_deletions(&self) {
         let folder = self.folder.locked();
         self.barrier.events(|_| ());
-        // Invariant 10: the files of a lost mount look deleted.
-        if !self.has_its_mounts() {
+        // Invariant 10: the files of a lost mount look deleted, and a start restores a database whose loss has ended a run.
+        if !self.has_its_mounts() || self.barrier.has_failed.load(SeqCst) {
             return;
         }
         let lines = self.barrier.journal.locked().take_lines(|name| matches!(self.barrier.disk.stat(name), Ok(None)));

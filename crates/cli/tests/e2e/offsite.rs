@@ -320,6 +320,37 @@ fn an_emptied_bucket_is_filled_again_by_the_next_round() {
     assert_eq!(notes(&server), "before,after");
 }
 
+/// Regression: after a remount, points named packs that were hidden in the mount point, and the status was healthy.
+#[test]
+fn backup_is_whole_again_after_its_mount_has_dropped() {
+    for last_write in ["three", ""] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [mounted, mount_point] = ["mounted", "mount-point"].map(|name| folder.path().join(name));
+        let swap = |hidden: &Path, shown: &Path| {
+            fs::rename(&bucket.folder, hidden).expect("renamed");
+            fs::rename(shown, &bucket.folder).expect("renamed");
+        };
+        fs::create_dir(&mount_point).expect("created");
+        let mut server = bucket.server(folder.path(), "100ms");
+        append_and_wait(&base(&server), "one ");
+        swap(&mounted, &mount_point);
+        append_and_wait(&base(&server), "two ");
+        swap(&mount_point, &mounted);
+        // Without a write, no round is due.
+        if !last_write.is_empty() {
+            append_and_wait(&base(&server), last_write);
+        }
+        server.terminate();
+        let listed = bucket.run(&["backup", "list"], &[]).json();
+        for point in listed["points"].as_array().expect("a list") {
+            bucket.run(&["backup", "verify"], &["--point", point["id"].as_str().expect("an ID")]).ok();
+        }
+        bucket.replace(&mut server, &[]);
+        assert_eq!(notes(&server), format!("one two {last_write}"));
+    }
+}
+
 /// The fixture has one group, and the key of [`Bucket::new`]. Its server was restarted between the two appends.
 #[test]
 #[first_tier(ReleasedDataOpens)]

@@ -146,6 +146,19 @@ impl Bucket {
         Ok(())
     }
 
+    /// Whether an object exists. It reads one byte.
+    pub(super) fn has(&self, name: &str) -> Result<bool, Error> {
+        match self.read(name, 0, 1) {
+            Err(Error::Missing(_)) => Ok(false),
+            read => read.map(|_| true),
+        }
+    }
+
+    /// Whether it is a directory, whose objects can vanish and return with a mount.
+    pub(super) fn is_directory(&self) -> bool {
+        self.url().starts_with("file://")
+    }
+
     /// The packs of a history with their sizes, including unfinished ones.
     pub(super) fn packs(&self, history: History) -> Result<BTreeMap<PackId, u64>, Error> {
         let parse = |(name, bytes): (String, u64)| {

@@ -50,6 +50,8 @@ pub(super) struct Rounds {
     keep_ms: u64,
     audited_at: Option<u64>,
     is_manifest_lost: bool,
+    /// Whether a directory has lost this run's newest point, so that the run may be writing to an empty mount point.
+    may_be_unmounted: bool,
     /// Those that a restore would prefer to the newest point, as of the last listing. Empty unless this server is the owner.
     newer_manual_points: Vec<Point>,
     fault_since: Option<u64>,
@@ -143,6 +145,7 @@ impl Rounds {
             keep_ms,
             audited_at: None,
             is_manifest_lost: false,
+            may_be_unmounted: false,
             newer_manual_points: Vec::new(),
             fault_since: None,
             deletion_at: None,

@@ -191,6 +191,9 @@ impl Uploader {
         // A round begins with an audit, and writes nothing if nothing is wrong.
         let needs_audit = self.session.as_ref().is_some_and(|session| session.rounds.is_audit_overdue(began));
         if !self.is_pending || is_due {
+            if let Some(session) = &mut self.session {
+                session.rounds.watch_mount();
+            }
             let is_current = self.session.as_mut().is_some_and(|session| session.rounds.is_current(source));
             self.is_pending = !is_current || (needs_audit && self.failing_since.is_some());
             if !self.is_pending {

@@ -1,7 +1,7 @@
 //! Compares the bucket with what a run takes to be there: its own objects, and the points of other servers.
 
 use super::{Rounds, Usage, is_damaged};
-use crate::offsite::bucket::POINTS;
+use crate::offsite::bucket::{POINTS, pack_name, point_name};
 use crate::offsite::error::Error;
 use crate::offsite::listing::Listing;
 use crate::offsite::manifest::{PackId, Range};
@@ -53,6 +53,8 @@ impl Rounds {
             })
         };
         self.is_manifest_lost |= self.point.is_some_and(|own| !is_listed(own));
+        let has_vanished = self.point.is_some_and(|own| !own.is_among(&listing.points));
+        self.may_be_unmounted |= has_vanished && self.bucket.is_directory();
         self.is_shared = choice::is_shared(&listing, self.run.writer());
         let is_left_out = choice::is_left_out(&listing, self.run.writer());
         self.is_left_out = !is_cluster && is_left_out;
@@ -130,6 +132,43 @@ impl Rounds {
         if let Err(error) = self.audit_points(source) {
             tracing::debug!(event = "offsite_round_failed", %error, "cannot list the restore points");
         }
+    }
+
+    /// Notices without a write that a mount has returned, and hides the points that were written while it was away.
+    pub fn watch_mount(&mut self) {
+        // A failed read counts as a loss, so the next round reports a directory that cannot be reached.
+        if self.may_be_unmounted && !self.has_newest_manifest().unwrap_or(false) {
+            self.is_manifest_lost = true;
+            // That round must succeed at once, because it may be the last before a shutdown.
+            self.audited_at = None;
+        }
+    }
+
+    fn has_newest_manifest(&self) -> Result<bool, Error> {
+        self.point.map_or(Ok(false), |newest| self.bucket.has(&point_name(&newest)))
+    }
+
+    /// Checks that the bucket has the `named` packs now. An upload that succeeded does not show that, because a mount
+    /// can drop or return at any time. If one is missing, the next round begins with an audit.
+    pub(super) fn check_packs(&mut self, named: &BTreeSet<PackId>) -> Result<(), Error> {
+        let Some(pack) = self.find_missing_pack(named)? else { return Ok(()) };
+        self.audited_at = None;
+        Err(Error::Missing(pack_name(self.run.history, pack)))
+    }
+
+    fn find_missing_pack(&self, named: &BTreeSet<PackId>) -> Result<Option<PackId>, Error> {
+        if !self.has_newest_manifest()? {
+            let listed = self.bucket.packs(self.run.history)?;
+            return Ok(named.iter().copied().find(|pack| !listed.contains_key(pack)));
+        }
+        // A manifest is stored only beside its packs, so it stands for them, and a small round needs no listing.
+        let is_new = |pack: &&PackId| self.usage.values().all(|usage| !usage.contains_key(*pack));
+        for pack in named.iter().filter(is_new) {
+            if !self.bucket.has(&pack_name(self.run.history, *pack))? {
+                return Ok(Some(*pack));
+            }
+        }
+        Ok(None)
     }
 
     /// Compares the bucket with what this run takes to be there. The next round replaces what is missing or truncated.

@@ -3,9 +3,9 @@
 use super::checkpoints::Checkpoint;
 use super::{FAULT_GRACE_MS, Rounds, Usage, name_of, usage_of};
 use crate::api::offsite::Position;
-use crate::offsite::bucket::pack_name;
+use crate::offsite::bucket::{pack_name, point_name};
 use crate::offsite::error::Error;
-use crate::offsite::manifest::{Files, Manifest, Part};
+use crate::offsite::manifest::{Files, Manifest, PackId, Part};
 use crate::offsite::partition::PartitionCopy;
 use crate::offsite::point::{Kind, Point, Run};
 use crate::offsite::source::{Source, salt};
@@ -15,7 +15,7 @@ use highwater_base::Millis;
 use highwater_base::planted::{Bug, active};
 use highwater_cluster::PartitionId;
 use highwater_cluster::version::V9;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 /// A partition that uploads more packs than this in one round gets a draft.
@@ -81,8 +81,12 @@ impl Rounds {
         }
         // The upload may have taken hours.
         self.audit_if_due(source)?;
-        if let Some(pack) = usage.values().flat_map(Usage::keys).find(|pack| self.packer.lost.contains(*pack)) {
+        let packs = BTreeSet::from_iter(usage.values().flat_map(Usage::keys).copied());
+        if let Some(pack) = packs.intersection(&self.packer.lost).next() {
             return Err(Error::Missing(pack_name(self.run.history, *pack)));
+        }
+        if !active(Bug::OffsiteManifestFirst) {
+            self.check_packs(&packs)?;
         }
         self.prepare_point(source)?;
         if source.term() != Some(self.term) {
@@ -99,6 +103,7 @@ impl Rounds {
         if active(Bug::OffsiteManifestFirst) {
             self.packer.flush()?;
         }
+        self.withdraw_unless_whole(&point, &packs)?;
         self.copies.retain(|name, _| manifest.parts.contains_key(name));
         let is_first = !self.has_written();
         self.point = Some(Point { bytes, ..point });
@@ -113,6 +118,15 @@ impl Rounds {
             self.audit_points(source)?;
         }
         Ok(())
+    }
+
+    /// Deletes a new point whose manifest has not arrived beside its packs, as when a mount returns during that write.
+    fn withdraw_unless_whole(&mut self, point: &Point, packs: &BTreeSet<PackId>) -> Result<(), Error> {
+        let checked = self.check_packs(packs);
+        if matches!(checked, Err(Error::Missing(_))) {
+            self.bucket.delete(&point_name(point))?;
+        }
+        checked
     }
 
     /// Begins a new run if the next point, at `time`, lacks a database that the newest one has. The last point of a run

@@ -352,7 +352,8 @@ fn is_monitoring(head: &Parts) -> bool {
 fn is_delivery(head: &Parts) -> bool {
     match head.method {
         Method::POST => paths::is_lease_operation(head.uri.path()),
-        Method::GET => paths::is_queue_description(head.uri.path()),
+        // With a stale key, a creation only reads the existing queue.
+        Method::GET | Method::PUT => paths::is_queue_description(head.uri.path()),
         _ => false,
     }
 }

@@ -31,7 +31,16 @@ pub fn run(command: Command, queues: &Queues, json: bool) -> Result<()> {
             created
         }
         Command::List => return response::print(&queues.get("/v1/spools")?, json, print::spools),
-        Command::Show { name } => queues.get(&path(&name))?,
+        Command::Show { name } => {
+            let shown = queues.get(&path(&name))?;
+            if shown["primary"].is_null() && cluster_status(queues).is_some_and(|status| lacks_majority(&status)) {
+                eprintln!(
+                    "highwater: this node cannot reach a majority of the control group, so it shows no primary even if \
+                     one runs. Start the missing nodes. Meanwhile only queues with `receiveWithoutMajority` deliver"
+                );
+            }
+            shown
+        }
         Command::Delete { name } => {
             return print::fields(&queues.request(Method::DELETE, &path(&name), &Value::Null)?, json);
         }
@@ -75,6 +84,10 @@ fn print_guarantee(queues: &Queues, replicas: u8, sync: u8) {
 fn cluster_status(queues: &Queues) -> Option<ClusterStatus> {
     let status = queues.get(crate::cluster::status::PATH).ok()?;
     response::parse(&status).ok()
+}
+
+fn lacks_majority(status: &ClusterStatus) -> bool {
+    status.problems.iter().flatten().any(|problem| problem.code == "no_majority")
 }
 
 /// Whether `if_lost` predicts that the loss of some node stops the control group.

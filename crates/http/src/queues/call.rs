@@ -304,13 +304,24 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
-    /// Adds the cause of an outage, as far as this node knows it.
-    async fn explain(&self, mut problem: Problem) -> Problem {
-        if matches!(problem.kind, Kind::NoPrimary | Kind::ControlUnavailable)
-            && let Ok(Ok(false)) = tokio::time::timeout(EXPLAIN_TIMEOUT, self.node.hears_majority()).await
-        {
+    /// Whether this node knows that it cannot reach a majority of the control group.
+    async fn lacks_majority(&self) -> bool {
+        matches!(tokio::time::timeout(EXPLAIN_TIMEOUT, self.node.hears_majority()).await, Ok(Ok(false)))
+    }
+
+    /// Names a missing majority in the problem, if that is its cause, and returns whether it is.
+    pub async fn blame_majority(&self, problem: &mut Problem) -> bool {
+        let is_cause = problem.is_outage() && self.lacks_majority().await;
+        if is_cause {
             NO_MAJORITY.clone_into(&mut problem.detail);
             problem.title = (problem.kind == Kind::NoPrimary).then_some("no majority");
+        }
+        is_cause
+    }
+
+    /// Adds the cause of an outage, as far as this node knows it.
+    async fn explain(&self, mut problem: Problem) -> Problem {
+        if self.blame_majority(&mut problem).await {
             return problem;
         }
         if matches!(problem.kind, Kind::NoPrimary | Kind::OperationUnconfirmed)

@@ -4,6 +4,7 @@ use super::call::Call;
 use super::input::{self, Empty};
 use super::problem::{Kind, Problem};
 use super::reply::{Reply, no_content, reply};
+use crate::auth;
 use highwater_api::queues::{LimitUse, ListedQueue, Purged, Queue, QueuePage, RetryDelay, Stats, UnavailableQueue};
 use highwater_node::handle::queues::DEFAULT_SPOOL;
 use highwater_queue::api::{Description, Manage};
@@ -214,9 +215,17 @@ pub(super) async fn create_queue(call: &mut Call<'_>, given: QueueSettings) -> R
     let spool = given.spool.clone().unwrap_or_else(|| DEFAULT_SPOOL.to_owned());
     call.require_spool(&spool)?;
     let settings = given.over(&Settings::default(), call)?;
-    let served = call.node.put_queue(call.account, call.name, &spool, settings, call.wait()).await;
-    let (status, queue) = match served.map_err(Problem::from) {
-        Err(problem) if problem.kind == Kind::QueueExists => (200, accept_existing(call, &given, problem).await?),
+    // A stale key may have been revoked, so it must not reach the write.
+    let served = if call.authority.is_stale {
+        Err(auth::unavailable().into())
+    } else {
+        call.node.put_queue(call.account, call.name, &spool, settings, call.wait()).await.map_err(Problem::from)
+    };
+    let (status, queue) = match served {
+        // A worker creates its queue at each start, which must work wherever the queue can be read.
+        Err(problem) if problem.kind == Kind::QueueExists || problem.is_outage() => {
+            (200, accept_existing(call, &given, problem).await?)
+        }
         served => {
             let (_, Response::Queue(queue, created)) = call.served(served?) else { return Err(Problem::unexpected()) };
             (if created { 201 } else { 200 }, render_queue(spool, *queue))
@@ -228,26 +237,27 @@ pub(super) async fn create_queue(call: &mut Call<'_>, given: QueueSettings) -> R
     // Released versions overwrite this one setting, so rejecting a conflict would fail starts that work.
     let existing = with_retake_seconds(call, queue, None).await?;
     let previous = existing.retake_seconds.unwrap_or(0);
-    let changed = with_retake_seconds(call, existing.queue, retake_change).await?;
-    if previous != requested {
-        tracing::warn!(
-            event = "queue_setting_overwritten",
-            queue = call.name,
-            previous,
-            requested,
-            "a request to create an existing queue changed its retakeSeconds"
-        );
+    if previous == requested {
+        return reply(status, existing);
     }
+    let changed = with_retake_seconds(call, existing.queue, retake_change).await?;
+    tracing::warn!(
+        event = "queue_setting_overwritten",
+        queue = call.name,
+        previous,
+        requested,
+        "a request to create an existing queue changed its retakeSeconds"
+    );
     reply(status, changed)
 }
 
 /// The existing queue, unless it differs in a setting that is `given`. An operator may have tuned or moved it, which must
-/// not fail the application's next start. Otherwise `exists`, with the differences.
-async fn accept_existing(call: &mut Call<'_>, given: &QueueSettings, mut exists: Problem) -> Result<Queue, Problem> {
+/// not fail the application's next start. `rejected` is why it was not created, and is returned if it cannot be read.
+async fn accept_existing(call: &mut Call<'_>, given: &QueueSettings, rejected: Problem) -> Result<Queue, Problem> {
     let (number, found) = match call.run_in_spool(Request::Describe).await {
         Ok((number, Response::Queue(found, _))) => (number, *found),
         Err(problem) if problem.kind.status() == 503 => return Err(problem),
-        _ => return Err(exists),
+        _ => return Err(rejected),
     };
     let spool = call.spool_name(number);
     let requested = Description { settings: given.over(&found.settings, call)?, ..found.clone() };
@@ -262,6 +272,7 @@ async fn accept_existing(call: &mut Call<'_>, given: &QueueSettings, mut exists:
     if conflicts.is_empty() {
         return Ok(existing);
     }
+    let mut exists = if rejected.is_outage() { Error::QueueExists.into() } else { rejected };
     exists.detail += &conflicts;
     Err(exists)
 }

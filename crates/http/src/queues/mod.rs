@@ -66,7 +66,13 @@ async fn route(app: &Queues, head: &RequestHead, body: Body) -> Result<Response,
     }
     let authority = call.authority;
     let served = async {
-        let mut response = finish(head, endpoint.serve(&mut call, body).await);
+        let mut result = endpoint.serve(&mut call, body).await;
+        if let Err(problem) = &mut result
+            && problem.kind == Kind::NoPrimary
+        {
+            Box::pin(call.blame_majority(problem)).await;
+        }
+        let mut response = finish(head, result);
         if let Some(epoch) = call.epoch {
             headers::set_number(response.headers_mut(), SPOOL_EPOCH, epoch);
         }

@@ -27,6 +27,11 @@ pub(crate) struct Problem {
 }
 
 impl Problem {
+    /// Whether nothing was done because the spool or the control group does not serve.
+    pub fn is_outage(&self) -> bool {
+        matches!(self.kind, Kind::NoPrimary | Kind::ControlUnavailable)
+    }
+
     pub fn new(kind: Kind, detail: impl Into<String>) -> Self {
         Self { kind, detail: detail.into(), title: None, retry: Retry::Never, field: None, index: None, source: None }
     }

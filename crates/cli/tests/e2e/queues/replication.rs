@@ -365,6 +365,12 @@ fn the_last_primary_delivers_without_a_majority_only_where_the_queue_allows_it()
     lab.act("start", 4);
     let stale = Api { url: lab.url(4).to_owned(), ..api.clone() };
     assert_eq!(stale.receive("open")["body"], "two");
+    // A worker creates its queue when it starts.
+    parallel([&api, &stale], |api| {
+        api.call("PUT queues/open", json!({})).is(200);
+        api.call("PUT queues/open", json!({"receiveWithoutMajority": true, "retakeSeconds": 0})).is(200);
+        api.call("PUT queues/open", json!({"leaseSeconds": 7})).is(409);
+    });
     let strict = format!("POST queues/{}/receive", spool.name);
     let anonymous = Api::new(lab.url(4));
     let rejected = [
@@ -374,6 +380,9 @@ fn the_last_primary_delivers_without_a_majority_only_where_the_queue_allows_it()
         (&stale, strict.as_str(), json!({})),
         (&stale, "POST queues/open/settle", json!({"operations": [{"op": "ack", "lease": held["lease"]}]})),
         (&anonymous, "POST queues/open/receive", json!({})),
+        (&anonymous, "PUT queues/open", json!({})),
+        (&stale, "PUT queues/open", json!({"retakeSeconds": 5})),
+        (&stale, "PUT queues/new", json!({})),
     ];
     parallel(rejected, |(api, line, body)| api.call(line, body).is(503));
 

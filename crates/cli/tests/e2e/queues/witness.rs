@@ -103,9 +103,17 @@ fn two_nodes_say_beforehand_that_they_need_a_witness() {
     lab.act("kill", 2);
     parallel(&spools, |spool| {
         spool.until(|status| status["primary"].is_null());
-        let problem = api.call(&format!("POST queues/{}/messages", spool.name), json!({"body": "never"})).is(503);
-        assert_eq!([&problem["code"], &problem["title"]], ["no_primary", "no majority"]);
-        let detail = string(&problem["detail"]);
-        assert!(detail.contains("majority") && detail.contains("receiveWithoutMajority"), "{problem}");
+        let requests = [
+            (format!("POST queues/{}/messages", spool.name), json!({"body": "never"})),
+            (format!("PUT queues/{}", spool.name), json!({})),
+            (format!("DELETE queues/{}", spool.name), json!({})),
+        ];
+        parallel(requests, |(line, body)| {
+            let problem = api.call(&line, body).is(503);
+            assert_eq!([&problem["code"], &problem["title"]], ["no_primary", "no majority"], "{line}");
+            let detail = string(&problem["detail"]);
+            assert!(detail.contains("majority") && detail.contains("receiveWithoutMajority"), "{problem}");
+        });
+        lab.run(1, &["spool", "show", &spool.name]).fails(0, &["cannot reach a majority", "receiveWithoutMajority"]);
     });
 }

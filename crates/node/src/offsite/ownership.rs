@@ -153,8 +153,10 @@ pub(super) fn settle(
         }
         return record_move(bucket, listing, &heads, home, continued, source);
     }
+    // A member whose address has changed comes from a cluster's volume, and not from a single server's.
+    let is_from_single_server = is_single || (is_on_new_host && !source.has_moved());
     if is_on_new_host
-        && is_single
+        && is_from_single_server
         && !may_be_left_out
         && let Some(path) = path(source)
         && let Some(head) = unless_overdue(find_stopped_line(bucket, listing, &heads, path, source))?
@@ -186,8 +188,7 @@ pub(super) fn settle(
         Some(home) if is_single || is_live(&home) || !listing.has_marker(&line::takeover_marker(&home)) => {
             Ok(Start::continuing(home))
         }
-        // A member whose address has changed comes from a cluster's volume, and not from a single server's.
-        None if is_single || (is_on_new_host && !source.has_moved()) => {
+        None if is_from_single_server => {
             let host = source.host().map(|host| hash(&host));
             if let Some(head) = unless_overdue(find_line_before_upgrade(bucket, listing, &heads, host, source))? {
                 keep(bucket, &head, source)?;

@@ -189,3 +189,24 @@ fn rollback_of_a_cluster_to_its_single_server_needs_no_command() {
     append_and_wait(&base(&server), "!");
     assert_restores_beside(&bucket, "old real too!", "old new");
 }
+
+/// Regression: the cluster stayed a second writer, and a restore returned the data of the deleted copy.
+#[test]
+fn original_that_moves_into_a_cluster_after_an_older_copy_ran_is_the_owner_again() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, other] = with_older_copy(&bucket);
+    change_host_name(&bucket);
+    swap_volume(&mut server, &other.data);
+    append_and_wait(&base(&server), "test");
+    server.terminate();
+
+    let moved = folder.path().join("moved");
+    copy_folder(&other.data, &moved);
+    highwater(["mark-restored", "--moved", "--data", text(&moved)]).ok();
+    change_host_name(&bucket);
+    declare_cluster(&mut server);
+    swap_volume(&mut server, &moved);
+    append_and_wait(&base(&server), " too");
+    assert_restores_beside(&bucket, "old real too", "old test");
+}

@@ -15,14 +15,28 @@ use std::collections::BTreeMap;
 
 /// The owner's newest restore point, or the newest up to the time `at`.
 /// # Errors
-/// `NoPoint`, or `Ambiguous` if a replaced server disputes the owner's record, a clone writes to the owner's line, or
-/// the times of points without a record contradict their order.
+/// `NoPoint`, or `Ambiguous` if a replaced server or a second writer disputes the owner's record, a clone writes to the
+/// owner's line, or the times of points without a record contradict their order.
 pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
-    match finalists(points, at)[..] {
+    let mut finalists = finalists(points, at);
+    let disputing = finalists.first().and_then(|taken| newest_disputing(points, taken, at));
+    finalists.extend(disputing);
+    match finalists[..] {
         [] => Err(Error::NoPoint),
         [point] => Ok(as_listed(points, &point)),
         ref several => Err(Error::Ambiguous(several.iter().map(Point::to_string).collect())),
     }
+}
+
+/// The newest point up to the time `at` of a second writer that may be meant instead of `taken`.
+fn newest_disputing(points: &[Point], taken: &Point, at: Option<Millis>) -> Option<Point> {
+    let disputes = |point: &&Point| point.disputes_owner && point.run != taken.run;
+    points
+        .iter()
+        .filter(disputes)
+        .filter(|point| at.is_none_or(|at| point.time <= at))
+        .max_by_key(|point| point.time)
+        .copied()
 }
 
 /// This point with its writer's newest record, in place of the one that counted at an earlier time.
@@ -94,7 +108,7 @@ pub fn other_writers(points: &[Point], chosen: &Point) -> Vec<Point> {
 
 /// Whether this is a second writer's manual point, and no takeover has followed it.
 fn is_unsettled_manual_copy(point: &Point) -> bool {
-    point.kind == Kind::Manual && point.is_second() && point.record.is_some_and(|record| record.next_takeover.is_none())
+    point.kind == Kind::Manual && point.record.is_some_and(|record| record.is_unsettled_second())
 }
 
 /// The newest points of the disk clones that had begun by `chosen`, or of their originals. The newest comes first.
@@ -292,5 +306,23 @@ mod tests {
 
         // The owner has yet to see the manual points.
         assert_eq!(choose(&points_of(&names), None).unwrap().id(), "44444444-2");
+    }
+
+    fn chosen(names: &[&str], at_ms: Option<u64>) -> Option<String> {
+        let points = Listing::parse(names.iter().map(|name| ((*name).to_owned(), 0))).points;
+        choose(&points, at_ms.map(Millis)).ok().map(|point| point.id())
+    }
+
+    /// An older copy leaves a manual point behind, and the original takes another. The names are in the order of writing.
+    #[test]
+    fn manual_point_disputes_the_owner_until_a_rollback_or_a_takeover() {
+        let names = Vec::from_iter(include_str!("../../golden/offsite-owners-14.txt").lines());
+        assert_eq!(chosen(&names[..6], None).as_deref(), Some("22222222-1"), "the backup was interrupted");
+        assert_eq!(chosen(&names[..7], None), None);
+        assert_eq!(chosen(&names[..7], Some(25_000)).as_deref(), Some("22222222-1"));
+        assert_eq!(chosen(&names[..12], None), None, "the copy was deployed again");
+        assert_eq!(chosen(&names, None).as_deref(), Some("aaaaa001-2"), "that was the original, in the copy's place");
+        let takeover = "owner-3-0-0000000000000000-00000-40000-takeover-00000000000000a2";
+        assert_eq!(chosen(&[&names[..7], &[takeover]].concat(), None).as_deref(), Some("22222222-1"));
     }
 }

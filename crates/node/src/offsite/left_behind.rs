@@ -1,7 +1,8 @@
 //! Notes that a server or a manual backup does not continue the manual point that restores have taken so far.
 //!
 //! No record says whose that point is, so a copy looks like a rollback or a recovery. The newer data becomes the default,
-//! and a marker makes each restore name the point that was left behind.
+//! and a marker makes each restore name the point that was left behind. If a later manual backup continues that point, its
+//! server is not gone, and a restore asks.
 
 use super::bucket::{Bucket, POINTS};
 use super::choice::{choose, is_left_out};
@@ -75,6 +76,47 @@ pub(super) fn note(bucket: &Bucket, point: &Point, writer: Writer, at: Millis) -
     bucket.put_markers(POINTS, [line::left_marker(point.writer(), at)])
 }
 
+/// Whether the checkpoints from `meta_of` continue a manual point that the writer of `owners_point` has left behind, and no
+/// takeover has settled that. A damaged point shows nothing.
+pub(super) fn disputes_owner(
+    bucket: &Bucket,
+    listing: &Listing,
+    owners_point: &Point,
+    meta_of: MetaOf<'_>,
+) -> Result<bool, Error> {
+    let is_unsettled = |point: &&Point| listing.left_at(point).is_some_and(|at| !listing.has_takeover_since(at));
+    for left in listing.points.iter().rev().filter(is_unsettled) {
+        match is_continued_without_owner(bucket, left, owners_point, meta_of) {
+            Ok(true) => return Ok(true),
+            Err(error) if !error.is_damage() => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(false)
+}
+
+fn is_continued_without_owner(
+    bucket: &Bucket,
+    left: &Point,
+    owners_point: &Point,
+    meta_of: MetaOf<'_>,
+) -> Result<bool, Error> {
+    // The marker does not say who left the point, and the owner may be its own server.
+    Ok(is_continued(bucket, left, meta_of)? && is_left_behind(bucket, left, &mut stored_meta(bucket, owners_point)?)?)
+}
+
+/// Returns a function that reads the checkpoint of a partition from this point.
+fn stored_meta(
+    bucket: &Bucket,
+    point: &Point,
+) -> Result<impl FnMut(PartitionId) -> Result<Option<CheckpointMeta>, Error>, Error> {
+    let parts = bucket.manifest(point)?.parts;
+    Ok(move |id: PartitionId| {
+        let part = parts.get(&id.owner().to_string());
+        part.map_or(Ok(None), |part| read_saved_meta(bucket, point.run.history, id, part))
+    })
+}
+
 /// A manual point whose manifest has just been written.
 pub(super) struct Stored<'a> {
     pub point: Point,
@@ -144,11 +186,7 @@ pub fn misdated_manual_point(bucket: &Bucket, points: &[Point], chosen: &Point) 
 }
 
 fn is_ahead_of(bucket: &Bucket, point: &Point, other: &Point) -> Result<bool, Error> {
-    let parts = bucket.manifest(point)?.parts;
-    let meta_of = &mut |id: PartitionId| {
-        let part = parts.get(&id.owner().to_string());
-        part.map_or(Ok(None), |part| read_saved_meta(bucket, point.run.history, id, part))
-    };
+    let meta_of = &mut stored_meta(bucket, point)?;
     Ok(is_continued(bucket, other, meta_of)?
         && any_partition(bucket, other, meta_of, |id, saved, own| lacks_entries(id, own, saved))?)
 }

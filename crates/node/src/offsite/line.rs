@@ -6,7 +6,7 @@
 //! their names.
 
 use super::point::{Kind, Point, Run};
-use super::writer::{Line, Writer};
+use super::writer::{Line, Writer, history_name};
 use highwater_base::Millis;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -129,6 +129,11 @@ pub(super) fn left_marker(writer: Writer, at: Millis) -> String {
 /// The time in the last such marker.
 pub(super) fn left_at(writer: Writer, markers: &BTreeSet<String>) -> Option<Millis> {
     suffixes(markers, left_prefix(writer)).filter_map(|time| time.parse().ok()).map(Millis).max()
+}
+
+/// The name of the marker which says that a second writer's manual point continues one that `owner` has left behind.
+pub(super) fn dispute_marker(manual: Writer, owner: Writer) -> String {
+    format!("{}-disputes-{}-{:05x}", manual.line.marker(manual.history), history_name(owner.history), owner.line.0)
 }
 
 fn named_line(writer: Writer, prefix: String, markers: &BTreeSet<String>) -> Option<Writer> {

@@ -9,7 +9,7 @@ use super::hosts::{self, Arrival};
 use super::line;
 use super::listing::Listing;
 use super::point::{Kind, Point};
-use super::record::{Reason, Record};
+use super::record::Reason;
 use highwater_base::Millis;
 use std::collections::BTreeMap;
 
@@ -83,8 +83,7 @@ pub fn line_changes(bucket: &Bucket, points: &[Point], chosen: &Point) -> Result
 pub(super) fn left_manual_points(listing: &Listing, chosen: &Point) -> Vec<LineChange> {
     let change_after = |last: &Point| {
         let at = listing.left_at(last).filter(|at| *at <= chosen.time && last != chosen)?;
-        let is_later_takeover = |record: &Record| record.reason == Reason::Takeover && record.at >= at;
-        let is_settled = !chosen.is_second() && listing.records.values().any(is_later_takeover);
+        let is_settled = !chosen.is_second() && listing.has_takeover_since(at);
         Some(LineChange { last: *last, at, cause: Cause::Rollback, is_settled })
     };
     listing.points.iter().rev().filter_map(change_after).collect()

@@ -3,7 +3,7 @@
 use super::branch;
 use super::line;
 use super::past;
-use super::point::Point;
+use super::point::{Point, owner_record};
 use super::record::{Reason, Record};
 use super::writer::Writer;
 use highwater_base::Millis;
@@ -46,7 +46,21 @@ impl Listing {
             point.is_branched = markers.contains(&branch::marker(&point.run));
         }
         points.sort_by_key(|point| (point.time, point.number));
-        Self { points, records, markers }
+        let mut listing = Self { points, records, markers };
+        let disputing = listing.disputing_writers();
+        for point in &mut listing.points {
+            point.disputes_owner = disputing.contains(&point.writer());
+        }
+        listing
+    }
+
+    /// The second writers that may be the real server. A takeover settles that.
+    fn disputing_writers(&self) -> BTreeSet<Writer> {
+        let Some(owner) = owner_record(&self.points) else { return BTreeSet::new() };
+        let owners_lines = self.lines_since_rollback(owner.writer);
+        let is_marked = |writer| owners_lines.iter().any(|line| self.has_marker(&line::dispute_marker(writer, *line)));
+        let unsettled = self.records.values().filter(|record| record.is_unsettled_second());
+        unsettled.map(|record| record.writer).filter(|writer| is_marked(*writer)).collect()
     }
 
     pub fn has_marker(&self, name: &str) -> bool {
@@ -83,6 +97,23 @@ impl Listing {
     pub(crate) fn predecessors(&self, writer: Writer) -> impl Iterator<Item = Writer> {
         let before = |writer: &Writer| self.rolled_back_by(*writer).or_else(|| line::parent(*writer, &self.markers));
         std::iter::successors(Some(writer), before).take(self.markers.len())
+    }
+
+    /// The lines whose writes this writer has: its own and those that it continues, back to its last rollback.
+    pub(crate) fn lines_since_rollback(&self, writer: Writer) -> Vec<Writer> {
+        let mut lines = Vec::new();
+        for line in self.predecessors(writer) {
+            lines.push(line);
+            if self.rolled_back_by(line).is_some() {
+                break;
+            }
+        }
+        lines
+    }
+
+    /// Whether an operator has taken the backup over at this time or later.
+    pub(crate) fn has_takeover_since(&self, at: Millis) -> bool {
+        self.records.values().any(|record| record.reason == Reason::Takeover && record.at >= at)
     }
 
     /// Whether two disks with the same identity may have written from one place.

@@ -115,6 +115,9 @@ pub fn upload_manual(
             run.began_ms = time.0.max(last.time.0);
         }
         if last.record.is_some() && (lacks_writes || continues_left_out_line(bucket, &listing, &last, &meta_of)?) {
+            if left_behind::disputes_owner(bucket, &listing, &last, &mut |id| Ok(meta_of(id)))? {
+                bucket.put_markers(POINTS, [line::dispute_marker(run.writer(), last.writer())])?;
+            }
             // The record comes first, so that an interruption leaves no copy's point that a restore would take.
             let record = Record::of_manual_copy(listing.next_record_number(), run.writer(), time);
             bucket.put_markers(POINTS, [record.name()])?;

@@ -73,6 +73,8 @@ pub struct Point {
     pub(super) record: Option<Record>,
     /// Whether a marker says that a clone began to write to its line during its run.
     pub(super) is_branched: bool,
+    /// Whether it is a second writer's, and has as good a claim as the owner's points. Only the operator can decide.
+    pub(super) disputes_owner: bool,
     pub(super) past: Past,
 }
 
@@ -88,6 +90,7 @@ impl Point {
             line_ended_at: None,
             record: None,
             is_branched: false,
+            disputes_owner: false,
             past: Past::default(),
         }
     }

@@ -85,6 +85,11 @@ impl Record {
         (record.name() == name).then_some(record)
     }
 
+    /// Whether it names a second writer, and no takeover has followed it.
+    pub fn is_unsettled_second(&self) -> bool {
+        self.reason == Reason::Second && self.next_takeover.is_none()
+    }
+
     /// Whether the operator has chosen this record's writer, or an owner before it, over that of `other`.
     pub fn overrules(&self, other: &Self) -> bool {
         other.next_takeover.is_some_and(|takeover| takeover <= self.number)

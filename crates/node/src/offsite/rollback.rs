@@ -14,13 +14,7 @@ pub(super) fn demotions(listing: &Listing, own: Writer) -> Vec<String> {
         return Vec::new();
     }
     // A server speaks for the lines whose writes it has, and so for none before its own rollback.
-    let mut own_lines = Vec::new();
-    for writer in listing.predecessors(own) {
-        own_lines.push(writer);
-        if listing.rolled_back_by(writer).is_some() {
-            break;
-        }
-    }
+    let own_lines = listing.lines_since_rollback(own);
     let is_disproved = |claimant| listing.rolled_back_by(claimant).is_some_and(|line| own_lines.contains(&line));
     let is_copy = |record: &&Record| {
         record.reason == Reason::Move && is_standing(record) && listing.predecessors(record.writer).any(is_disproved)

@@ -441,3 +441,46 @@ fn running_owner_tells_the_manual_backup_of_a_test_restore_from_its_own() {
     wait_until_shared(&production, true);
     assert_restores_with(&bucket, "This restore follows the backup's owner", ["old real too", "old real test"]);
 }
+
+/// Regression: a restore returned the copy's data, however many backups the original took afterwards.
+#[test]
+fn restore_asks_once_a_server_that_a_copy_left_behind_backs_up_again() {
+    for is_restored in [false, true] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [production, mut staging] = with_diverged_copy(&bucket);
+        let back_up = |server: &Server| bucket.run(&["backup", &base(server)], &[]).json()["point"].take();
+        back_up(&production);
+        staging.terminate();
+        staging.options = bucket.flags("100ms").map(str::to_owned).into();
+        if is_restored {
+            bucket.replace(&mut staging, &[]);
+        } else {
+            staging.restart();
+        }
+        append_and_wait(&base(&staging), " and");
+
+        // It may be a real rollback or recovery, whose own copies dispute nothing.
+        staging.terminate();
+        let mut further = crate::operations::server(folder.path(), "further");
+        copy_folder(&staging.data, &further.data);
+        staging.restart();
+        append_and_wait(&base(&staging), " more");
+        further.restart();
+        back_up(&further);
+        assert!(restore(&bucket).1.ends_with(" and more"));
+
+        append(&base(&production), " too");
+        let point = back_up(&production);
+        let asked = ["choose with --point", point.as_str().expect("a point")];
+        restore(&bucket).0.fails(2, &asked);
+        staging.terminate();
+        super::deploy(&mut staging);
+        append_and_wait(&base(&staging), "!");
+        restore(&bucket).0.fails(2, &asked);
+
+        highwater(["backup", "take-over", "--url", &base(&staging)]).ok();
+        back_up(&production);
+        assert!(restore(&bucket).1.ends_with(" and more!"));
+    }
+}

@@ -30,7 +30,9 @@ pub fn choose(points: &[Point], at: Option<Millis>) -> Result<Point, Error> {
 
 /// The newest point up to the time `at` of a second writer that may be meant instead of `taken`.
 fn newest_disputing(points: &[Point], taken: &Point, at: Option<Millis>) -> Option<Point> {
-    let disputes = |point: &&Point| point.disputes_owner && point.run != taken.run;
+    // A manual backup that a restore takes shows that the owner has not crashed for good.
+    let is_disproved = |point: &Point| point.kind != Kind::Manual && taken.kind == Kind::Manual;
+    let disputes = |point: &&Point| point.disputes_owner && point.run != taken.run && !is_disproved(point);
     points
         .iter()
         .filter(disputes)
@@ -138,7 +140,12 @@ pub(super) fn is_left_out(listing: &Listing, own: Writer) -> bool {
     }
 }
 
-/// Whether that is so, or another server backs up beside it.
+/// Whether a restore asks until the owner adds a point, and so shows that it has not crashed and been rolled back.
+pub(super) fn awaits_owners_point(listing: &Listing) -> bool {
+    listing.points.iter().any(|point| point.disputes_owner && point.kind != Kind::Manual)
+}
+
+/// Whether a restore takes the points of `own` only with `--point`, or another server backs up beside it.
 pub(super) fn is_shared(listing: &Listing, own: Writer) -> bool {
     let has_clone = owner_record(&listing.points).is_some_and(|owner| {
         let mut branched = listing.points.iter().filter(|point| point.is_branched && point.run.history == own.history);
@@ -324,5 +331,30 @@ mod tests {
         assert_eq!(chosen(&names, None).as_deref(), Some("aaaaa001-2"), "that was the original, in the copy's place");
         let takeover = "owner-3-0-0000000000000000-00000-40000-takeover-00000000000000a2";
         assert_eq!(chosen(&[&names[..7], &[takeover]].concat(), None).as_deref(), Some("22222222-1"));
+    }
+
+    #[test]
+    fn older_disk_of_the_owner_disputes_it_until_that_shows_itself() {
+        let names = [
+            "owner-1-0-0000000000000000-00000-1000-first-00000000000000a1",
+            "line-0-0000000000000000-00000-directory-00000000000000d1",
+            "0-0000000000000000-0-1000-11111111-1-10000-complete",
+            "owner-2-0-0000000000000000-aaaaa-20000-second-00000000000000a2",
+            "line-0-0000000000000000-aaaaa",
+            "0-0000000000000000-1-20000-aaaaa001-2-21000-complete",
+            "line-0-0000000000000000-aaaaa-directory-00000000000000d1",
+        ];
+        assert_eq!(chosen(&names, None), None);
+        assert_eq!(chosen(&names, Some(15_000)).as_deref(), Some("11111111-1"));
+        assert_eq!(chosen(&names[..6], None).as_deref(), Some("11111111-1"), "another directory");
+        for (evidence, expected) in [
+            ("0-0000000000000000-0-1000-11111111-2-30000-complete", "11111111-2"),
+            ("0-0000000000000000-0-1000-11111111-2-11000-complete", "11111111-2"),
+            ("line-0-0000000000000000-00000-stopped-1-00000000000000b1", "11111111-1"),
+            ("0-00000000000000ff-0-30000-33333333-1-30000-manual", "33333333-1"),
+            ("owner-3-0-0000000000000000-aaaaa-30000-takeover-00000000000000a2", "aaaaa001-2"),
+        ] {
+            assert_eq!(chosen(&[&names[..], &[evidence]].concat(), None).as_deref(), Some(expected), "{evidence}");
+        }
     }
 }

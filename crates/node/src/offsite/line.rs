@@ -49,6 +49,11 @@ pub(super) fn directory_marker(writer: Writer, directory: u64) -> String {
     format!("{}{directory:016x}", directory_prefix(writer))
 }
 
+/// Whether two lines were written from one data directory, or from disk clones of it.
+pub(super) fn share_directory(one: Writer, other: Writer, markers: &BTreeSet<String>) -> bool {
+    suffixes(markers, directory_prefix(one)).any(|id| markers.contains(&format!("{}{id}", directory_prefix(other))))
+}
+
 fn keep_prefix(writer: Writer) -> String {
     format!("{}-keep-", writer.line.marker(writer.history))
 }
@@ -71,6 +76,11 @@ pub(super) fn stop_prefix(writer: Writer) -> String {
 /// directory's path. A later point, such as that of a cluster's next uploader, makes it void.
 pub(super) fn stop_marker(head: &Point, path: u64) -> String {
     format!("{}{}-{path:016x}", stop_prefix(head.writer()), head.number)
+}
+
+/// Whether the node which wrote this point has shut down since, at any path.
+pub(super) fn has_stopped(head: &Point, markers: &BTreeSet<String>) -> bool {
+    suffixes(markers, format!("{}{}-", stop_prefix(head.writer()), head.number)).next().is_some()
 }
 
 /// The name of the marker by which a takeover forbids continuing an ended line. A later point makes it void.

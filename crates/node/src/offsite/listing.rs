@@ -60,7 +60,31 @@ impl Listing {
         let owners_lines = self.lines_since_rollback(owner.writer);
         let is_marked = |writer| owners_lines.iter().any(|line| self.has_marker(&line::dispute_marker(writer, *line)));
         let unsettled = self.records.values().filter(|record| record.is_unsettled_second());
-        unsettled.map(|record| record.writer).filter(|writer| is_marked(*writer)).collect()
+        let last = self.points.iter().filter(|point| point.writer() == owner.writer).max_by_key(|point| point.order());
+        let disputes = |writer: &Writer| {
+            is_marked(*writer) || last.is_some_and(|last| self.may_be_rollback_after_crash(*writer, last))
+        };
+        unsettled.map(|record| record.writer).filter(disputes).collect()
+    }
+
+    /// Whether a second writer began on an older disk of the owner, which has neither shut down nor added a point since.
+    ///
+    /// That is how both a rollback after a crash and staging beside an idle owner look. An owner that runs adds a point.
+    fn may_be_rollback_after_crash(&self, second: Writer, owners_last: &Point) -> bool {
+        let owner = owners_last.writer();
+        if !line::share_directory(second, owner, &self.markers) || line::has_stopped(owners_last, &self.markers) {
+            return false;
+        }
+        // Its first line counts, so that a deploy of staging does not begin the dispute again.
+        let records = Vec::from_iter(self.predecessors(second).filter_map(|writer| self.records.get(&writer)));
+        let Some(first) = records.last().filter(|_| records.iter().all(|record| record.is_unsettled_second())) else {
+            return false;
+        };
+        // Either shows a later point of the owner, because a clock may be wrong and each line counts for itself.
+        let has_later_time = owners_last.time > first.at;
+        let has_later_number =
+            self.points.iter().any(|point| point.writer() == first.writer && point.run.after < owners_last.number);
+        !has_later_time && !has_later_number
     }
 
     pub fn has_marker(&self, name: &str) -> bool {

@@ -49,7 +49,8 @@ impl Rounds {
         }
         let is_listed = |own: Point| {
             listing.points.iter().any(|point| {
-                Point { record: own.record, is_branched: own.is_branched, past: own.past, ..*point } == own
+                let Point { record, is_branched, disputes_owner, past, .. } = own;
+                Point { record, is_branched, disputes_owner, past, ..*point } == own
             })
         };
         self.is_manifest_lost |= self.point.is_some_and(|own| !is_listed(own));
@@ -62,7 +63,7 @@ impl Rounds {
         // A manual point may have a copy's data, so the owner adds a point after it. A partial one must not displace it.
         if !is_left_out && self.manifest.defects().is_empty() {
             self.newer_manual_points = self.find_newer_manual_points(&listing, source);
-            self.is_manifest_lost |= !self.newer_manual_points.is_empty();
+            self.is_manifest_lost |= !self.newer_manual_points.is_empty() || choice::awaits_owners_point(&listing);
         }
         self.rivals_checked_at = source.monotonic();
         Ok(())

@@ -87,11 +87,14 @@ fn single_server(cluster: &mut Cluster, is_complete: bool) -> Checked {
     let mut copy = Site::new(&mut cloned, Arc::clone(&original.store), None);
     copy.host = Some("staging");
     copy.clocks.skipped_ms = original.now();
-    for _ in 0..2 {
+    for is_first_start in [true, false] {
         copy.pass_days(2)?;
         if is_complete {
             check_restore_names(&original)?;
         } else {
+            if is_first_start {
+                check_restore_asks_until_noticed(&mut original, &mut copy)?;
+            }
             check_restore_follows(&original, &copy)?;
             // A deploy does not make it the owner.
             copy.host = Some("staging, deployed again");
@@ -199,6 +202,7 @@ fn original_returns_after_disk_clone(cluster: &mut Cluster) -> Checked {
     check_restore_names(&original)?;
     original.host = Some("production, deployed again");
     restart_after(&mut original, &copy)?;
+    check_restore_asks_until_noticed(&mut copy, &mut original)?;
     check_restore_follows(&copy, &original)?;
     notice(&mut original, &mut copy)?;
     original.cluster.trace.count("an original returned on a new host after its disk clone");
@@ -232,6 +236,8 @@ fn older_disk_in_a_container(cluster: &mut Cluster, has_stopped: bool) -> Checke
         check_restore_names_clone(&original, &copy)?;
         copy.host = Some("second, deployed again:/data");
         restart_after(&mut copy, &original)?;
+    } else {
+        check_restore_asks_until_noticed(&mut original, &mut copy)?;
     }
     check_restore_follows(&original, &copy)?;
     notice(&mut original, &mut copy)?;
@@ -344,8 +350,11 @@ fn snapshot_before_deploy(cluster: &mut Cluster, is_disk_clone: bool) -> Checked
     }
     copy.clocks.skipped_ms = original.now();
     copy.host = Some("staging");
-    for _ in 0..2 {
+    for is_first_start in [true, false] {
         copy.pass_days(1)?;
+        if is_disk_clone && is_first_start {
+            check_restore_asks_until_noticed(&mut original, &mut copy)?;
+        }
         check_restore_follows(&original, &copy)?;
         copy.host = Some("staging, deployed again");
         restart(&mut copy)?;
@@ -387,6 +396,16 @@ fn notice(original: &mut Site<'_>, copy: &mut Site<'_>) -> Checked {
     original.clocks.skipped_ms += copy.now().saturating_sub(original.now());
     check_shared(original, true)?;
     check_shared(copy, true)
+}
+
+/// An older disk clone may be a rollback after a crash, until the idle owner shows within a minute that it runs.
+fn check_restore_asks_until_noticed(owner: &mut Site<'_>, clone: &mut Site<'_>) -> Checked {
+    check_restore_asks(owner)?;
+    notice(owner, clone)?;
+    owner.check_default_point()?;
+    // The clone's later writes do not raise the question again.
+    clone.pass_days(1)?;
+    owner.check_default_point()
 }
 
 fn check_shared(site: &mut Site<'_>, expected: bool) -> Checked {

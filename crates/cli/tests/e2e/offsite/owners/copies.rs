@@ -148,6 +148,30 @@ fn rollback_in_place_under_a_new_host_name_needs_no_command() {
     assert_restores_beside(&bucket, "old new", "old real stale");
 }
 
+/// Regression: a restore returned the data that the rollback had discarded.
+#[test]
+fn restore_asks_after_a_crashed_container_is_rolled_back() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mut server, snapshot] = with_older_copy(&bucket);
+    // A volume's snapshot keeps the identity of this file.
+    fs::remove_file(snapshot.data.join("cluster")).expect("removed");
+    fs::hard_link(server.data.join("cluster"), snapshot.data.join("cluster")).expect("linked");
+    server.restart();
+    append_and_wait(&base(&server), " bad");
+    server.kill();
+    change_host_name(&bucket);
+    swap_volume(&mut server, &snapshot.data);
+    append_and_wait(&base(&server), "new");
+    restore(&bucket).0.fails(2, &["choose with --point"]);
+    server.terminate();
+    deploy(&mut server);
+    append_and_wait(&base(&server), " too");
+    restore(&bucket).0.fails(2, &["choose with --point"]);
+    highwater(["backup", "take-over", "--url", &base(&server)]).ok();
+    assert_eq!(restore(&bucket).1, "old new too");
+}
+
 /// Regression: the copy passed for a rollback during a deploy, and became the owner again at each of its own.
 #[test]
 fn older_copy_stays_a_second_writer_once_the_original_has_returned() {

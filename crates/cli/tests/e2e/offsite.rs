@@ -351,6 +351,29 @@ fn backup_is_whole_again_after_its_mount_has_dropped() {
     }
 }
 
+/// Regression: the server numbered its points from 1 again, so a restore took them for those of another server.
+#[test]
+fn server_that_starts_before_its_mount_continues_the_backup() {
+    let folder = folder();
+    let bucket = Bucket::new(folder.path());
+    let [mounted, mount_point] = ["mounted", "mount-point"].map(|name| folder.path().join(name));
+    let mut server = bucket.server(folder.path(), "100ms");
+    for _ in 0..4 {
+        append_and_wait(&base(&server), ".");
+    }
+    server.terminate();
+    fs::rename(&bucket.folder, &mounted).expect("renamed");
+    fs::create_dir(&bucket.folder).expect("created");
+    server.restart();
+    append_and_wait(&base(&server), "one ");
+    fs::rename(&bucket.folder, &mount_point).expect("renamed");
+    fs::rename(&mounted, &bucket.folder).expect("renamed");
+    append_and_wait(&base(&server), "two");
+    server.kill();
+    bucket.replace(&mut server, &[]);
+    assert_eq!(notes(&server), "....one two");
+}
+
 /// The fixture has one group, and the key of [`Bucket::new`]. Its server was restarted between the two appends.
 #[test]
 #[first_tier(ReleasedDataOpens)]

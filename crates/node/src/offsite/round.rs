@@ -52,6 +52,8 @@ pub(super) struct Rounds {
     is_manifest_lost: bool,
     /// Whether a directory has lost this run's newest point, so that the run may be writing to an empty mount point.
     may_be_unmounted: bool,
+    /// Whether the run began in an empty mount point, and the backup has been mounted since. A new run must continue that.
+    pub began_unmounted: bool,
     /// Those that a restore would prefer to the newest point, as of the last listing. Empty unless this server is the owner.
     newer_manual_points: Vec<Point>,
     fault_since: Option<u64>,
@@ -146,6 +148,7 @@ impl Rounds {
             audited_at: None,
             is_manifest_lost: false,
             may_be_unmounted: false,
+            began_unmounted: false,
             newer_manual_points: Vec::new(),
             fault_since: None,
             deletion_at: None,

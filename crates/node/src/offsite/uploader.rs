@@ -179,7 +179,8 @@ impl Uploader {
     /// `None` if another node uploads.
     fn upload_if_due(&mut self, source: &mut dyn Source) -> Option<Result<(), Error>> {
         let term = source.term();
-        if self.session.as_ref().is_some_and(|session| Some(session.rounds.term) != term) {
+        let has_ended = |session: &Session| Some(session.rounds.term) != term || session.rounds.began_unmounted;
+        if self.session.as_ref().is_some_and(has_ended) {
             self.session = None;
             self.is_pending = true;
             self.failing_since = None;

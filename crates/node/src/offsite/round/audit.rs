@@ -25,6 +25,11 @@ impl Rounds {
     /// Looks for the newest manifest, and for those of other servers.
     pub fn audit_points(&mut self, source: &mut dyn Source) -> Result<(), Error> {
         let mut listing = self.bucket.listing()?;
+        if let Some(own) = self.point.filter(|_| self.has_missed_earlier_points(&listing)) {
+            // This run chose its line and its numbers without them, so it would pass for another server.
+            self.began_unmounted = true;
+            return Err(Error::Missing(point_name(&own)));
+        }
         if self.has_later_run(&listing.points) && stray_runs::separate(&self.bucket, &listing)? {
             listing = self.bucket.listing()?;
         }
@@ -67,6 +72,16 @@ impl Rounds {
         }
         self.rivals_checked_at = source.monotonic();
         Ok(())
+    }
+
+    /// Whether the run began a backup in a directory that now has an earlier one in its place.
+    fn has_missed_earlier_points(&self, listing: &Listing) -> bool {
+        let is_earlier = |point: &Point| point.kind != Kind::Manual && point.time.0 < self.run.began_ms;
+        self.bucket.is_directory()
+            && self.run.after == 0
+            && listing.points.iter().all(|point| point.run != self.run)
+            && listing.points.iter().any(is_earlier)
+            && self.has_written()
     }
 
     fn find_newer_manual_points(&self, listing: &Listing, source: &dyn Source) -> Vec<Point> {

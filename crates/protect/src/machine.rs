@@ -367,6 +367,7 @@ impl<H: Clone> Machine<H> {
             Purpose::Tick => self.tick(now_ms),
             Purpose::Retry { id, file } if self.is_member(id, &file) => decide(Decision::Reset),
             Purpose::Round | Purpose::Retry { .. } if !self.postponed.is_empty() => decide(Decision::AwaitSpace),
+            // Of a database that the program has deleted meanwhile, only the commits that were logged are awaited.
             Purpose::Round | Purpose::Retry { .. } => {
                 let awaited = self.left.iter().chain(self.awake()).cloned().collect();
                 decide(Decision::AwaitReplication(Round { created: self.created }, awaited))

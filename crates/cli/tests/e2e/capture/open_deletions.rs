@@ -194,25 +194,6 @@ fn commit_just_before_its_folder_is_moved_out_is_stored_and_confirmed() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn last_commit_of_a_short_connection_is_stored_although_its_database_is_deleted_at_once() {
-    for (mode, deletes_folder) in [("WAL", false), ("WAL", true), ("DELETE", true)] {
-        let (place, gated, open) = with_open_tenant("", mode);
-        drop(open);
-        confirm(&gated);
-        unseen(&gated, || {
-            stock_write(&place.path(TENANT), &insert(3));
-            delete_files(&place, &[""]);
-            if deletes_folder {
-                fs::remove_dir_all(place.path("data/tenant")).unwrap();
-            }
-        });
-        confirm(&gated);
-        assert_eq!(place.restored("URL/tenant/a.db"), "1,2,3", "{mode}, {deletes_folder}");
-    }
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn slow_stop_after_a_commit_to_a_renamed_database_does_not_delete_it() {
     let place = Place::new(Kind::Folder);
     create(&place, MAIN, 1);

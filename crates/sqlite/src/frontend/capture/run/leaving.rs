@@ -74,7 +74,6 @@ impl Capture {
 
     fn finish_and_close(&self, end: &End, is_closing: &dyn Fn() -> bool) -> Remains {
         let captured = self.end_worker();
-        self.log_closed_remains();
         // The worker may have logged one more commit, and its last write of the state may have overtaken the first record.
         self.record_successor();
         self.note_predecessor(end);

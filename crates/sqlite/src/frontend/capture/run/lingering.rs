@@ -66,26 +66,6 @@ impl Capture {
         }
     }
 
-    /// The same for a closed one whose worker has ended. A response may confirm its last commit, and a start may restore it.
-    pub(super) fn log_closed_remains(&self) {
-        let queue = lock(&self.shared.queue);
-        let (Some(root), Some(source), Some(mirror)) =
-            (self.context.root(), queue.source.clone(), self.shared.mirror.get())
-        else {
-            return;
-        };
-        let progress = queue.machine.progress();
-        let is_logged = queue.last_seen.as_ref().is_some_and(|(_, ticket)| *ticket <= progress.logged_ticket)
-            && queue.seen_writes == source.reader().writes;
-        let needs_none = is_logged || queue.has_read_remains || progress.is_working;
-        drop(queue);
-        // Under a new name in the directory, its next capture has those commits.
-        if !needs_none && !self.current_path().is_some_and(|path| path.starts_with(root)) {
-            // The program has given the file up, so a failure holds no response.
-            drop(self.log_last_state(&source, mirror));
-        }
-    }
-
     /// Returns the mark of that state.
     fn log_last_state(&self, source: &Source, mirror: &Mirror) -> Result<Option<Mark>> {
         mirror.require_running()?;

@@ -37,8 +37,6 @@ pub(crate) struct Queue {
     spans: Vec<Span>,
     /// The source at the last poll that explained everything, and the ticket of its commits so far.
     pub last_seen: Option<(Mark, u64)>,
-    /// The reader's count of writes at that poll.
-    pub seen_writes: u64,
     /// The file has been compared once more since it has left its name.
     pub has_read_remains: bool,
     /// Counts the followers, so that an earlier one ends.
@@ -77,7 +75,6 @@ impl Shared {
             opened_lsn: 0,
             spans: Vec::new(),
             last_seen: None,
-            seen_writes: 0,
             has_read_remains: false,
             generation: 0,
             responded_at: None,
@@ -187,7 +184,7 @@ impl Queue {
         if reader.state.spans().iter().any(|span| span.end.page_size != self.page_size) {
             reader.state.change(&Changes::default());
         }
-        let (spans, mark, writes) = (reader.take_spans(), reader.mark(), reader.writes);
+        let (spans, mark) = (reader.take_spans(), reader.mark());
         drop(reader);
         let Some(spans) = spans else {
             self.step(Input::Interrupted(Evidence::DatabaseChanged));
@@ -199,7 +196,6 @@ impl Queue {
             self.spans.push(span);
         }
         self.last_seen = Some((mark, self.machine.queued_ticket()));
-        self.seen_writes = writes;
         Evidence::Explained
     }
 

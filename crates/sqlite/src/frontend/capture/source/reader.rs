@@ -93,8 +93,6 @@ pub(crate) struct Reader {
     pub(super) has_accepted_lock: bool,
     /// How often a descriptor that could write the database was closed.
     pub database_closes: u64,
-    /// Rises with each event that may stand for a commit, until the end.
-    pub writes: u64,
     pub(super) journal_writes: u64,
     pub(super) journal_deletions: u64,
     /// The database file has been written since the reader began.
@@ -142,7 +140,6 @@ impl Reader {
             kept_dot_lock: None,
             has_accepted_lock: false,
             database_closes: 0,
-            writes: 0,
             journal_writes: 0,
             journal_deletions: 0,
             has_seen_write: false,
@@ -329,7 +326,6 @@ impl Reader {
     }
 
     fn apply(&mut self, event: Event) -> io::Result<()> {
-        self.writes += u64::from(matches!(event, Event::Written(Part::Database | Part::Wal) | Event::Found(_)));
         match event {
             Event::Found(logs) => self.resume(logs)?,
             // The file is back, or the rename that brought it is reported after its open.

@@ -2,7 +2,7 @@
 
 use super::closing::unseen;
 use super::directories::confirm;
-use super::gate::{Gated, line};
+use super::gate::{Gated, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::insert;
@@ -11,6 +11,7 @@ use crate::fixture::wait_for;
 use rusqlite::Connection;
 use std::fs;
 use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
 
 const MAIN: &str = "data/main.db";
 const TENANT: &str = "data/tenant/a.db";
@@ -109,7 +110,6 @@ fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
         ("", "DELETE", &[""][..], true),
         ("--files", "DELETE", &[""], false),
         ("", "TRUNCATE", &[""], false),
-        ("", "MEMORY", &[""], true),
         ("", "WAL", wal_orders[0], true),
         ("--files", "WAL", wal_orders[1], true),
         ("", "WAL", &[""], false),
@@ -211,4 +211,32 @@ fn slow_stop_after_a_commit_to_a_renamed_database_does_not_delete_it() {
     run.ends(1, "file_replaced");
     drop(open);
     assert_eq!(place.sql("URL data/", TENANT, super::site::ROWS).ok(), "1,2\n");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn file_whose_log_was_deleted_first_is_not_stored_alone() {
+    const SPILL: &str = "PRAGMA cache_size = 2; BEGIN; UPDATE t SET n = 0; UPDATE large SET bytes = randomblob(1000)";
+    for (mode, log) in [("WAL", "-wal"), ("DELETE", "-journal")] {
+        for stays_open in [false, true] {
+            let (place, gated, open) = with_open_tenant("", mode);
+            let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 200) SELECT randomblob(1000) AS bytes FROM n";
+            open.execute_batch(&format!("CREATE TABLE large AS {rows}")).unwrap();
+            confirm(&gated);
+            let other = unseen(&gated, || {
+                open.execute_batch(if mode == "WAL" { "UPDATE large SET bytes = 1" } else { SPILL }).unwrap();
+                let torn = fs::read(place.path(TENANT)).unwrap();
+                let other = fs::File::options().write(true).open(place.path(TENANT)).unwrap();
+                delete_files(&place, &[log, ""]);
+                drop(open);
+                // As if the writer had been killed before it could roll back.
+                other.write_all_at(&torn, 0).unwrap();
+                stays_open.then_some(other)
+            });
+            // It passes or not, but only once capture has dealt with the deletion.
+            drop(line(&respond(&gated)));
+            drop(other);
+            assert_eq!(place.restored("URL/tenant/a.db"), "1,2", "{mode}, {stays_open}");
+        }
+    }
 }

@@ -50,8 +50,8 @@ enum Last {
 }
 
 /// A deleted `-wal` that a process still has open.
-struct Orphan {
-    wal: Wal,
+pub(super) struct Orphan {
+    pub wal: Wal,
     bytes: u64,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Reader {
     shm: Option<Arc<dyn Handle>>,
     /// The `-shm` exists, even if it could not be opened.
     has_shm: bool,
-    orphans: Vec<Orphan>,
+    pub(super) orphans: Vec<Orphan>,
     /// The change counter that the deleted journals have led to.
     pub(super) counter: u32,
     /// The change counter's value when a state was last logged.
@@ -410,6 +410,7 @@ impl Reader {
     }
 
     fn leave(&mut self, was_open: bool) {
+        self.unlogged.stray = self.unlogged.stray.max(self.state.changes().stray);
         self.state.end(Ending::Left { was_open });
     }
 

@@ -1,9 +1,10 @@
 //! Reads a database that has left its name while it was open, through the descriptors that the reader still has.
 
 use super::reader::Reader;
-use super::state::Ending;
+use super::state::{Ending, Stray};
 use super::wal::{Owner, Wal};
 use super::{Mark, Source};
+use crate::formats::first_page::{HEADER_BYTES, change_counter, is_in_wal_mode};
 use crate::formats::layout::Layout;
 use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::frontend::capture::platform::{Event, Files, Guard, Handle, Logs, Part, Signal};
@@ -52,6 +53,11 @@ impl Source {
 impl Reader {
     /// Precedes the effect of each event.
     pub(super) fn follow_wal_owner(&mut self, event: &Event) {
+        let is_left = matches!(self.state.ending(), Some(Ending::Left { .. }));
+        // The database has gone on with another `-wal`, so a deleted one is outdated.
+        if matches!(event, Event::Created(Part::Wal)) && !is_left {
+            self.orphans.iter_mut().for_each(|orphan| orphan.wal.owner = Owner::Unknown);
+        }
         let Some(owner) = self.wal.as_ref().map(|wal| wal.owner) else { return };
         let has_left = || self.state.ending().is_some() || !self.is_in_place().unwrap_or(false);
         let owner = match (owner, event) {
@@ -68,6 +74,15 @@ impl Reader {
         }
     }
 
+    /// Whether the file needs no log. The removal of its folder may have deleted one that it still needed.
+    fn is_whole_alone(&self) -> bool {
+        let mut header = [0; HEADER_BYTES];
+        // A hot journal that was deleted counts as a commit, which the change counter then lacks.
+        self.database.read_at(&mut header, 0).is_ok()
+            && !is_in_wal_mode(&header)
+            && (self.journal_deletions == 0 || self.counter == change_counter(&header))
+    }
+
     /// Whether the `-wal` is where SQLite would look for it now, as after a move of their folder.
     fn is_beside(&self, wal: &Wal) -> bool {
         let expected = self.database.path().map(|path| Layout::of(&path).sidecar(Part::Wal.suffix()));
@@ -77,11 +92,13 @@ impl Reader {
     fn own_logs(&self) -> Option<Logs> {
         // Nothing shows whether that transaction has committed.
         let was_committing = self.journal.as_ref().is_some_and(|journal| journal.has_written);
-        if !matches!(self.state.ending(), Some(Ending::Left { .. })) || was_committing {
+        // A copy over the file, or a transaction without a journal, may be unfinished.
+        let has_stray_write = self.unlogged.stray != Stray::None;
+        if !matches!(self.state.ending(), Some(Ending::Left { .. })) || was_committing || has_stray_write {
             return None;
         }
         let wal = match Vec::from_iter(self.wals())[..] {
-            [] => return Some(Logs::new()),
+            [] => return self.is_whole_alone().then(Logs::new),
             [wal] if matches!(wal.owner, Owner::FirstSoFar | Owner::FirstForGood) || self.is_beside(wal) => wal,
             _ => return None,
         };

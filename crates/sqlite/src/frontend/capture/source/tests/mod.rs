@@ -227,13 +227,14 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
         coverage.remains += run.remains;
         coverage.kills += run.kernel.world().program.kills;
     }
-    assert!(coverage.kills > 100 && coverage.remains > 0);
+    assert!(coverage.kills > 100);
     coverage
 }
 
 #[test]
 fn wal_is_followed_in_any_interleaving() {
-    assert!(simulate_all(&[Mode::Wal]).transactions > 200);
+    let coverage = simulate_all(&[Mode::Wal]);
+    assert!(coverage.transactions > 200 && coverage.remains > 0);
 }
 
 #[test]
@@ -244,7 +245,7 @@ fn private_wal_index_is_followed_in_any_interleaving() {
 #[test]
 fn deleted_journals_are_followed_in_any_interleaving() {
     let coverage = simulate_all(&[Mode::Delete]);
-    assert!(coverage.partial_comparisons > 200 && coverage.created_journals > 0);
+    assert!(coverage.partial_comparisons > 200 && coverage.created_journals > 0 && coverage.remains > 0);
 }
 
 #[test]

@@ -69,12 +69,7 @@ impl Launcher {
         }
         let is_covered = |file: &Path| self.directory.as_ref().is_some_and(|directory| directory.covers(file));
         let has_successor = capture.hand_over_after_move(is_covered) || capture.await_overwriting();
-        if !has_successor && !capture.has_left() {
-            return false;
-        }
-        if !has_successor && capture.lingers() && !capture.is_closed() {
-            // There is nothing to log, and from now on a commit stops the program.
-            capture.log_remains();
+        if !has_successor && (!capture.has_left() || (capture.lingers() && !capture.is_closed())) {
             return false;
         }
         if !self.is_in_batch() {
@@ -88,11 +83,7 @@ impl Launcher {
         while !capture.is_closed() && !capture.lingers() && started.elapsed() < CLOSE_TIMEOUT {
             std::thread::sleep(REMOVAL_PAUSE);
         }
-        if capture.is_closed() {
-            return true;
-        }
-        capture.log_remains();
-        self.accept_replacement(database)
+        capture.is_closed() || self.accept_replacement(database)
     }
 
     /// Lets a new file take the name of a database that is still open. Returns whether it may.

@@ -52,18 +52,12 @@ fn folder_of_an_open_database_can_be_renamed_only_within_what_is_protected() {
         fs::rename(place.path("data/old"), place.path(new)).unwrap();
         open.execute_batch(&insert(3)).unwrap();
         drop(std::io::Write::write_all(&mut response, b"saved\n"));
-        let is_confirmed = line(&client) == Ok("saved\n".to_owned());
-        open.execute_batch(&insert(4)).unwrap();
+        assert_eq!(line(&client) == Ok("saved\n".to_owned()), is_covered, "{new}");
         if is_covered {
-            assert!(is_confirmed);
+            open.execute_batch(&insert(4)).unwrap();
             confirm(&gated);
             assert_eq!(place.restored("URL/new/a.db"), "1,2,3,4");
         } else {
-            // Unless capture has seen the move first, it takes that commit for an earlier one, and stores it.
-            if is_confirmed {
-                assert_eq!(place.restored("URL/old/a.db"), "1,2,3", "{new}");
-                assert_ne!(line(&respond(&gated)), Ok("saved\n".to_owned()), "{new}");
-            }
             gated.capture.ends(1, "file_replaced");
         }
     }

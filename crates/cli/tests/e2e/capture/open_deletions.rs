@@ -2,7 +2,7 @@
 
 use super::closing::unseen;
 use super::directories::confirm;
-use super::gate::{Gated, line, respond};
+use super::gate::{Gated, line};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::insert;
@@ -11,7 +11,6 @@ use crate::fixture::wait_for;
 use rusqlite::Connection;
 use std::fs;
 use std::io::Write as _;
-use std::os::unix::fs::FileExt as _;
 
 const MAIN: &str = "data/main.db";
 const TENANT: &str = "data/tenant/a.db";
@@ -104,96 +103,6 @@ fn new_database_can_take_the_name_while_the_old_connection_is_idle() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
-    let wal_orders: [&[&str]; 2] = [&["", "-wal", "-shm"], &["-wal", "-shm", ""]];
-    let cases = [
-        ("", "DELETE", &[""][..], true),
-        ("--files", "DELETE", &[""], false),
-        ("", "TRUNCATE", &[""], false),
-        ("", "WAL", wal_orders[0], true),
-        ("--files", "WAL", wal_orders[1], true),
-        ("", "WAL", &[""], false),
-    ];
-    for (flags, mode, suffixes, is_replaced) in cases {
-        let (place, gated, open) = with_open_tenant(flags, mode);
-        unseen(&gated, || {
-            open.execute_batch(&insert(3)).unwrap();
-            delete_files(&place, suffixes);
-            if is_replaced {
-                create(&place, TENANT, 7);
-            }
-        });
-        confirm(&gated);
-        let last = place.run("db restore --detached URL/tenant/a.db last.db --json").json()["commit"].as_u64().unwrap();
-        let commit = last - u64::from(is_replaced);
-        assert_eq!(place.restored(&format!("URL/tenant/a.db --commit {commit}")), "1,2,3", "{mode} {suffixes:?}");
-        assert_eq!(place.restored("URL/tenant/a.db"), if is_replaced { "7" } else { "1,2,3" });
-        drop(open);
-        confirm(&gated);
-        gated.capture.stop();
-    }
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn wal_that_another_database_has_used_is_not_read_for_the_deleted_one() {
-    let (place, gated, open) = with_open_tenant("", "WAL");
-    create(&place, "other.db", 7);
-    unseen(&gated, || {
-        open.execute_batch(&insert(3)).unwrap();
-        fs::rename(place.path("other.db"), place.path(TENANT)).unwrap();
-        stock_write(&place.path(TENANT), &insert(8));
-        delete_files(&place, &[""]);
-    });
-    gated.capture.ends(1, "file_replaced");
-    assert_eq!(place.restored("URL/tenant/a.db"), "1,2");
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn program_can_delete_only_the_file_and_create_it_again_beside_its_old_connection() {
-    for (flags, waits) in [("", false), ("", true), ("--files", false)] {
-        let (place, gated, open) = with_open_tenant(flags, "WAL");
-        delete_files(&place, &[""]);
-        if waits {
-            confirm(&gated);
-        }
-        let new = Connection::open(place.path(TENANT)).unwrap();
-        new.execute_batch("PRAGMA journal_mode = WAL; CREATE TABLE t AS SELECT 7 AS n").unwrap();
-        for row in [8, 9] {
-            new.execute_batch(&insert(row)).unwrap();
-            confirm(&gated);
-        }
-        assert_eq!(place.restored("URL/tenant/a.db"), "7,8,9");
-
-        // SQLite may refuse this, but no response passes it if it is written to the deleted `-wal`.
-        if open.execute_batch("PRAGMA user_version = 1").is_ok() {
-            let (client, mut response) = gated.connection();
-            drop(response.write_all(b"saved\n"));
-            assert_ne!(line(&client), Ok("saved\n".to_owned()));
-            gated.capture.ends(1, "file_replaced");
-        } else {
-            drop(open);
-            confirm(&gated);
-        }
-        assert_eq!(place.restored("URL/tenant/a.db"), "7,8,9");
-    }
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn commit_just_before_its_folder_is_moved_out_is_stored_and_confirmed() {
-    let (place, gated, open) = with_open_tenant("", "WAL");
-    unseen(&gated, || {
-        open.execute_batch(&insert(3)).unwrap();
-        fs::rename(place.path("data/tenant"), place.path("archive")).unwrap();
-    });
-    confirm(&gated);
-    assert_eq!(place.restored("URL/tenant/a.db"), "1,2,3");
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn slow_stop_after_a_commit_to_a_renamed_database_does_not_delete_it() {
     let place = Place::new(Kind::Folder);
     create(&place, MAIN, 1);
@@ -211,32 +120,4 @@ fn slow_stop_after_a_commit_to_a_renamed_database_does_not_delete_it() {
     run.ends(1, "file_replaced");
     drop(open);
     assert_eq!(place.sql("URL data/", TENANT, super::site::ROWS).ok(), "1,2\n");
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn file_whose_log_was_deleted_first_is_not_stored_alone() {
-    const SPILL: &str = "PRAGMA cache_size = 2; BEGIN; UPDATE t SET n = 0; UPDATE large SET bytes = randomblob(1000)";
-    for (mode, log) in [("WAL", "-wal"), ("DELETE", "-journal")] {
-        for stays_open in [false, true] {
-            let (place, gated, open) = with_open_tenant("", mode);
-            let rows = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 200) SELECT randomblob(1000) AS bytes FROM n";
-            open.execute_batch(&format!("CREATE TABLE large AS {rows}")).unwrap();
-            confirm(&gated);
-            let other = unseen(&gated, || {
-                open.execute_batch(if mode == "WAL" { "UPDATE large SET bytes = 1" } else { SPILL }).unwrap();
-                let torn = fs::read(place.path(TENANT)).unwrap();
-                let other = fs::File::options().write(true).open(place.path(TENANT)).unwrap();
-                delete_files(&place, &[log, ""]);
-                drop(open);
-                // As if the writer had been killed before it could roll back.
-                other.write_all_at(&torn, 0).unwrap();
-                stays_open.then_some(other)
-            });
-            // It passes or not, but only once capture has dealt with the deletion.
-            drop(line(&respond(&gated)));
-            drop(other);
-            assert_eq!(place.restored("URL/tenant/a.db"), "1,2", "{mode}, {stays_open}");
-        }
-    }
 }

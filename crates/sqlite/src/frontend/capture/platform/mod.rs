@@ -14,4 +14,6 @@ pub(super) mod processes;
 mod read_only;
 
 pub(super) use files::OsFiles;
-pub(super) use interface::{Event, Files, Guard, Handle, Logs, Part, Signal};
+#[cfg(test)]
+pub(super) use interface::Signal;
+pub(super) use interface::{Event, Files, Guard, Handle, Logs, Part};

@@ -8,10 +8,9 @@ use super::handle::Capture;
 use super::queue::Queue;
 use crate::frontend::capture::context::{CaptureError, Result};
 use crate::frontend::capture::decide::hold::Progress;
-use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE, Identity};
-use crate::frontend::capture::source::{Ending, Mark, Source};
+use crate::frontend::capture::source::{Ending, Mark};
 use crate::sys::guard::lock;
 use highwater_client::code::Code;
 use std::sync::Arc;
@@ -44,45 +43,8 @@ impl Capture {
         self.has_every_commit(&lock(&self.shared.queue)) && self.is_missing()
     }
 
-    /// Logs what a database that has left its name has had since the last commit that was logged, so that it can linger.
-    /// While that name is vacant, only the first call does, because a further commit must stop the program.
-    pub fn log_remains(&self) {
-        let is_complete = self.lingers() || self.as_replaced().is_some();
-        let mut queue = lock(&self.shared.queue);
-        let progress = queue.machine.progress();
-        queue.has_read_remains |= is_complete;
-        // Only one thread may write the mirror.
-        if is_complete || !progress.is_stopped || progress.is_working {
-            return;
-        }
-        if std::mem::replace(&mut queue.has_read_remains, true) && self.is_missing() {
-            return;
-        }
-        let (Some(source), Some(mirror)) = (queue.source.clone(), self.shared.mirror.get()) else { return };
-        drop(queue);
-        // After a failure it does not linger, so no response passes.
-        if let Ok(Some(mark)) = self.log_last_state(&source, mirror) {
-            lock(&self.shared.queue).last_seen = Some((mark, 0));
-        }
-    }
-
-    /// Returns the mark of that state.
-    fn log_last_state(&self, source: &Source, mirror: &Mirror) -> Result<Option<Mark>> {
-        mirror.require_running()?;
-        let Some(remains) = source.remains().map(Arc::new) else { return Ok(None) };
-        let Some(image) = mirror.compare(&remains)? else { return Ok(None) };
-        let difference = image.difference()?;
-        // No event has shown who wrote these pages.
-        image.require_structure(&self.context, image.structure(&self.context)?.is_some())?;
-        if !source.has_own_remains() {
-            return Ok(None);
-        }
-        mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
-        Ok(remains.last_mark())
-    }
-
-    /// For a database that would linger if no other file had taken its name. `None` if its commits are counted in a
-    /// `-shm` that the new file would get.
+    /// For a database that would linger if no other file had taken its name. `None` if the new file would get the
+    /// old one's `-wal` or `-shm`.
     #[must_use]
     pub fn as_replaced(&self) -> Option<ReplacedFile> {
         let queue = lock(&self.shared.queue);
@@ -112,12 +74,7 @@ impl Capture {
     pub(super) fn local_progress(&self, queue: &Queue) -> Progress {
         let progress = queue.machine.progress();
         if progress.is_stopped && self.has_every_commit(queue) && self.is_missing() {
-            return Progress {
-                logged_ticket: u64::MAX,
-                logged_lsn: self.logged_commit(),
-                is_stopped: false,
-                ..progress
-            };
+            return Progress { logged_ticket: u64::MAX, is_stopped: false, ..progress };
         }
         progress
     }

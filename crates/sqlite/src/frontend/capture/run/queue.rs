@@ -37,8 +37,6 @@ pub(crate) struct Queue {
     spans: Vec<Span>,
     /// The source at the last poll that explained everything, and the ticket of its commits so far.
     pub last_seen: Option<(Mark, u64)>,
-    /// The file has been compared once more since it has left its name.
-    pub has_read_remains: bool,
     /// Counts the followers, so that an earlier one ends.
     pub generation: u64,
     /// When the gate first relayed a response, or when a program without a gate is assumed to be up.
@@ -75,7 +73,6 @@ impl Shared {
             opened_lsn: 0,
             spans: Vec::new(),
             last_seen: None,
-            has_read_remains: false,
             generation: 0,
             responded_at: None,
             finish_by: None,

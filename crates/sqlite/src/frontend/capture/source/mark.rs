@@ -4,7 +4,7 @@ use super::index::Index;
 use super::reader::Reader;
 use crate::formats::first_page::{HEADER_BYTES, change_counter, is_in_wal_mode};
 use crate::frontend::capture::platform::Handle;
-use crate::frontend::capture::platform::os::{Access, SHARED, Version};
+use crate::frontend::capture::platform::os::{Access, SHARED};
 use std::io;
 use std::sync::Arc;
 
@@ -14,8 +14,6 @@ pub(crate) enum Mark {
     /// That of this wal-index.
     Commits(Arc<dyn Handle>, u32),
     ChangeCounter(u32),
-    /// Another database has taken the wal-index over, so any write to this deleted `-wal` counts.
-    Unwritten(Arc<dyn Handle>, Version),
     /// The writer keeps its count in its own memory.
     Unknown,
 }
@@ -47,7 +45,6 @@ impl Mark {
                 let has_new_wal = is_in_wal_mode(&header) && lock != Access::Unlocked;
                 Ok(!has_new_wal && change_counter(&header) == *counter)
             }
-            Self::Unwritten(wal, version) => Ok(wal.version()? == *version),
             Self::Unknown => Ok(false),
         }
     }

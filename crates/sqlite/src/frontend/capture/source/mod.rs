@@ -11,7 +11,6 @@ mod journal;
 mod mark;
 mod pause;
 mod reader;
-mod remains;
 mod slots;
 mod state;
 #[cfg(test)]

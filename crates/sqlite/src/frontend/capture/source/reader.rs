@@ -50,8 +50,8 @@ enum Last {
 }
 
 /// A deleted `-wal` that a process still has open.
-pub(super) struct Orphan {
-    pub wal: Wal,
+struct Orphan {
+    wal: Wal,
     bytes: u64,
 }
 
@@ -73,7 +73,7 @@ pub(crate) struct Reader {
     shm: Option<Arc<dyn Handle>>,
     /// The `-shm` exists, even if it could not be opened.
     has_shm: bool,
-    pub(super) orphans: Vec<Orphan>,
+    orphans: Vec<Orphan>,
     /// The change counter that the deleted journals have led to.
     pub(super) counter: u32,
     /// The change counter's value when a state was last logged.
@@ -315,7 +315,6 @@ impl Reader {
             if ends_copy && self.stray_writer.is_open() {
                 self.stray_writer = StrayWriter::Done;
             }
-            self.follow_wal_owner(&event);
             match self.state.ending() {
                 None => self.apply(event)?,
                 Some(_) => self.apply_after_end(&event)?,
@@ -397,7 +396,7 @@ impl Reader {
         self.wal.iter().chain(self.orphans.iter().map(|orphan| &orphan.wal))
     }
 
-    pub(super) fn is_in_place(&self) -> io::Result<bool> {
+    fn is_in_place(&self) -> io::Result<bool> {
         Ok(self.version(Part::Database)?.is_some_and(|version| version.identity == self.database.id()))
     }
 
@@ -410,7 +409,6 @@ impl Reader {
     }
 
     fn leave(&mut self, was_open: bool) {
-        self.unlogged.stray = self.unlogged.stray.max(self.state.changes().stray);
         self.state.end(Ending::Left { was_open });
     }
 

@@ -44,19 +44,6 @@ enum Proof {
     NoCheckpoint,
 }
 
-/// Which database its frames belong to, once the first one has left its name.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Owner {
-    /// No other database has taken that name.
-    #[default]
-    FirstSoFar,
-    /// Another one has, and would write the next frames.
-    AboutToChange,
-    /// The `-wal` was deleted or renamed before that could.
-    FirstForGood,
-    Unknown,
-}
-
 /// Valid commits after the cursor.
 #[derive(Clone, Copy)]
 struct Leftover {
@@ -88,7 +75,6 @@ pub(super) struct Wal {
     pub has_unreadable_commit: bool,
     /// Its writer is known to do without a `-shm`.
     pub is_private: bool,
-    pub owner: Owner,
     /// The last commit may be a failed one, which a last close is about to delete.
     pub may_be_closing: bool,
     /// A recovery or a reset during this poll may have hidden commits that preceded it.

@@ -326,12 +326,7 @@ impl Handle for Descriptor {
     }
 
     fn version(&self) -> io::Result<Version> {
-        let identity = self.id();
-        self.with("version", |inode| Version {
-            identity,
-            bytes: inode.bytes.len() as u64,
-            changed_at: inode.changed_at,
-        })
+        panic!("every name can be examined")
     }
 
     fn other_lock(&self, bytes: Range<u64>) -> io::Result<Access> {

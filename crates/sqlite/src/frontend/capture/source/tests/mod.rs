@@ -34,7 +34,6 @@ struct Run {
     transactions: u32,
     comparisons: u32,
     scans: u32,
-    remains: u32,
 }
 
 impl Run {
@@ -43,8 +42,7 @@ impl Run {
         Self::act_until(&kernel, Action::Rename { is_wal: mode.is_wal() }, |_| false);
         let source = Source::open(kernel.clone()).unwrap().unwrap();
         let mirror = Database::default();
-        let mut run =
-            Self { seed, kernel, source, mirror, position: 1, transactions: 0, comparisons: 0, scans: 0, remains: 0 };
+        let mut run = Self { seed, kernel, source, mirror, position: 1, transactions: 0, comparisons: 0, scans: 0 };
         run.confirm();
         run.act(&[Action::Open(mode)]);
         Self { comparisons: 0, scans: 0, ..run }
@@ -125,21 +123,8 @@ impl Run {
         let has_cause = self.kernel.world().program.actions[1..].iter().any(is_cause);
         let has_lost_wal = self.source.reader().state.ending() == Some(Ending::WalLost);
         self.require(has_cause && !has_lost_wal, "only a replacement ends a capture");
-        self.store_remains();
         self.kernel.distrust_events();
         self.source = Source::open(self.kernel.clone()).unwrap().unwrap();
-    }
-
-    /// What is read of a file that has left its name is a committed state too.
-    fn store_remains(&mut self) {
-        let Some(remains) = self.source.remains() else { return };
-        let mut last = Database::default();
-        if let Ok(snapshot) = remains.compare(&mut last)
-            && self.source.has_own_remains()
-        {
-            self.store(last, snapshot.view.pages);
-            self.remains += 1;
-        }
     }
 
     /// Returns whether the mirror has everything that the poll has found.
@@ -211,8 +196,6 @@ struct Coverage {
     leases: u32,
     created_journals: u32,
     kills: u32,
-    /// Files that were read after they had left their names.
-    remains: u32,
 }
 
 fn simulate_all(modes: &[Mode]) -> Coverage {
@@ -224,7 +207,6 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
         coverage.partial_comparisons += run.comparisons - run.scans;
         coverage.leases += run.kernel.world().leases;
         coverage.created_journals += run.kernel.world().created_journals;
-        coverage.remains += run.remains;
         coverage.kills += run.kernel.world().program.kills;
     }
     assert!(coverage.kills > 100);
@@ -233,8 +215,7 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
 
 #[test]
 fn wal_is_followed_in_any_interleaving() {
-    let coverage = simulate_all(&[Mode::Wal]);
-    assert!(coverage.transactions > 200 && coverage.remains > 0);
+    assert!(simulate_all(&[Mode::Wal]).transactions > 200);
 }
 
 #[test]
@@ -245,7 +226,7 @@ fn private_wal_index_is_followed_in_any_interleaving() {
 #[test]
 fn deleted_journals_are_followed_in_any_interleaving() {
     let coverage = simulate_all(&[Mode::Delete]);
-    assert!(coverage.partial_comparisons > 200 && coverage.created_journals > 0 && coverage.remains > 0);
+    assert!(coverage.partial_comparisons > 200 && coverage.created_journals > 0);
 }
 
 #[test]

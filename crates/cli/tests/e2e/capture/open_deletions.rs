@@ -5,10 +5,11 @@ use super::directories::confirm;
 use super::gate::{Gated, line};
 use super::place::{Kind, Place};
 use super::programs::create;
-use super::site::insert;
+use super::site::{Running, insert};
 use crate::content::stock_write;
-use crate::fixture::wait_for;
+use crate::fixture::{signal, wait_for};
 use rusqlite::Connection;
+use rustix::process::Signal;
 use std::fs;
 use std::io::Write as _;
 
@@ -117,6 +118,64 @@ fn slow_stop_after_a_commit_to_a_renamed_database_does_not_delete_it() {
     run.wait_for(WARNING);
     open.execute_batch(&insert(3)).unwrap();
     fs::write(place.path("data/page"), "").unwrap();
+    run.ends(1, "file_replaced");
+    drop(open);
+    assert_eq!(place.sql("URL data/", TENANT, super::site::ROWS).ok(), "1,2\n");
+}
+
+/// Runs without a gate. The program commits row 3 and then calls `leave`, both before capture can read anything.
+fn commit_and_leave(flags: &str, mode: &str, leave: impl FnOnce(&Place)) -> (Place, Running, Connection) {
+    let place = Place::new(Kind::Folder);
+    create(&place, MAIN, 1);
+    create(&place, TENANT, 1);
+    let open = Connection::open(place.path(TENANT)).expect("it opens");
+    open.execute_batch(&format!("PRAGMA journal_mode = {mode}; {}", insert(2))).expect("it commits");
+    let mut run = place.sidecar(&format!("URL data/ {flags}"));
+    run.wait_for("the first upload has finished");
+    signal(&run.process, Signal::STOP);
+    open.execute_batch(&insert(3)).expect("it commits");
+    leave(&place);
+    signal(&run.process, Signal::CONT);
+    (place, run, open)
+}
+
+/// Regression: Python's `with sqlite3.connect()` leaves its connection open, and such a program was stopped.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn program_without_a_gate_can_delete_or_replace_a_database_right_after_a_commit() {
+    let cases: [(&str, &str, &[&str], bool); 5] = [
+        ("", "DELETE", &[""], false),
+        ("--files", "DELETE", &[""], true),
+        ("--files", "WAL", &["-wal", "-shm", ""], false),
+        ("", "WAL", &["", "-wal", "-shm"], true),
+        ("", "TRUNCATE", &["", "-journal"], true),
+    ];
+    for (flags, mode, suffixes, is_replaced) in cases {
+        let (place, mut run, open) = commit_and_leave(flags, mode, |place| {
+            delete_files(place, suffixes);
+            if is_replaced {
+                create(place, TENANT, 7);
+            }
+        });
+        if is_replaced {
+            wait_for("the new database", || (place.restored("URL/tenant/a.db") == "7").then_some(()));
+        } else {
+            run.wait_for(WARNING);
+        }
+        stock_write(&place.path(MAIN), &insert(2));
+        drop(open);
+        wait_for("the verdict", || (place.run("db status data/ --check").status == 0).then_some(()));
+        run.stop();
+        assert_eq!(place.restored("URL/main.db"), "1,2", "{flags} {mode}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn program_without_a_gate_is_stopped_by_its_next_commit_to_the_deleted_database() {
+    let (place, mut run, open) = commit_and_leave("", "WAL", |place| delete_files(place, &[""]));
+    run.wait_for(WARNING);
+    open.execute_batch(&insert(4)).unwrap();
     run.ends(1, "file_replaced");
     drop(open);
     assert_eq!(place.sql("URL data/", TENANT, super::site::ROWS).ok(), "1,2\n");

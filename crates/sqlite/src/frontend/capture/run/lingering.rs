@@ -3,6 +3,9 @@
 //! A program often deletes a tenant and closes a cached connection later. But the deletion may also be an operator's
 //! mistake, which the next commit shows. So the capture neither stops the program nor leaves until one of the two happens,
 //! or until a new file takes the name.
+//!
+//! Capture cannot read a commit that it lacks at the deletion. Behind a gate, that stops the program, because a response
+//! would otherwise confirm the commit.
 
 use super::handle::Capture;
 use super::queue::Queue;
@@ -37,10 +40,10 @@ impl ReplacedFile {
 }
 
 impl Capture {
-    /// Whether its name is vacant, and the mirror has every commit of the file that has left.
+    /// Whether its name is vacant, and the file that has left has had no commit that must stop the program.
     #[must_use]
     pub fn lingers(&self) -> bool {
-        self.has_every_commit(&lock(&self.shared.queue)) && self.is_missing()
+        self.final_mark(&lock(&self.shared.queue)).is_some() && self.is_missing()
     }
 
     /// For a database that would linger if no other file had taken its name. `None` if the new file would get the
@@ -48,10 +51,10 @@ impl Capture {
     #[must_use]
     pub fn as_replaced(&self) -> Option<ReplacedFile> {
         let queue = lock(&self.shared.queue);
-        let (file, (mark, _)) = (queue.source.as_ref()?.database.clone(), queue.last_seen.clone()?);
+        let (file, mark) = (queue.source.as_ref()?.database.clone(), self.final_mark(&queue)?);
         let index_in_place = Identity::at(&self.context.source.sidecar("-shm"));
         let has_left_logs = matches!(&mark, Mark::Commits(shm, _) if index_in_place == Some(shm.id()));
-        if has_left_logs || !self.has_every_commit(&queue) || self.is_missing() {
+        if has_left_logs || self.is_missing() {
             return None;
         }
         let text = "was replaced while it was open, and a connection has committed to the old file. Close every \
@@ -59,21 +62,25 @@ impl Capture {
         Some(ReplacedFile { file, mark, error: self.context.error(Code::FileReplaced, text) })
     }
 
-    fn has_every_commit(&self, queue: &Queue) -> bool {
-        let (Some(_), Some(source), Some((mark, ticket))) = (self.context.root(), &queue.source, &queue.last_seen)
-        else {
-            return false;
-        };
-        let has_left = matches!(source.reader().state.ending(), Some(Ending::Left { .. }));
-        has_left
-            && *ticket <= queue.machine.progress().logged_ticket
-            && mark.is_last(&*source.database).unwrap_or(false)
+    /// The count of commits that a file which has left its name may have. `None` if it may have more.
+    fn final_mark(&self, queue: &Queue) -> Option<Mark> {
+        let setup = self.context.setup.as_ref().filter(|setup| setup.root.is_some())?;
+        let source = queue.source.as_ref()?;
+        let reader = source.reader();
+        if !matches!(reader.state.ending(), Some(Ending::Left { .. })) {
+            return None;
+        }
+        let logged_ticket = queue.machine.progress().logged_ticket;
+        let logged = queue.last_seen.clone().filter(|(_, ticket)| *ticket <= logged_ticket).map(|(mark, _)| mark);
+        // Without a gate no commit is confirmed, and stopping the program would not bring an earlier one back.
+        let at_departure = reader.mark_at_departure.clone().filter(|_| !setup.has_gate);
+        logged.into_iter().chain(at_departure).find(|mark| mark.is_last(&*source.database).unwrap_or(false))
     }
 
-    /// The machine's progress. It logs no ticket after a deletion, but none can stand for a further commit then.
+    /// The machine's progress. It logs no ticket after a deletion, but none can stand for an awaited commit then.
     pub(super) fn local_progress(&self, queue: &Queue) -> Progress {
         let progress = queue.machine.progress();
-        if progress.is_stopped && self.has_every_commit(queue) && self.is_missing() {
+        if progress.is_stopped && self.final_mark(queue).is_some() && self.is_missing() {
             return Progress { logged_ticket: u64::MAX, is_stopped: false, ..progress };
         }
         progress

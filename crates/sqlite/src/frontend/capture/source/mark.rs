@@ -29,6 +29,18 @@ impl Reader {
             None => self.logged_counter.map_or(Mark::Unknown, Mark::ChangeCounter),
         }
     }
+
+    /// The count after every commit so far, read or not.
+    pub(super) fn current_mark(&self) -> io::Result<Mark> {
+        Ok(match self.mark() {
+            Mark::Commits(shm, _) => {
+                let commits = Index::read(&*shm)?.commits;
+                Mark::Commits(shm, commits)
+            }
+            _ if self.wals().next().is_some() => Mark::Unknown,
+            _ => Mark::ChangeCounter(change_counter(&read_header(&*self.database)?)),
+        })
+    }
 }
 
 impl Mark {
@@ -40,12 +52,17 @@ impl Mark {
             _ if lock == Access::Exclusive => Ok(false),
             Self::Commits(shm, commits) => Ok(Index::read(&**shm)?.commits == *commits),
             Self::ChangeCounter(counter) => {
-                let mut header = [0; HEADER_BYTES];
-                database.read_at(&mut header, 0)?;
+                let header = read_header(database)?;
                 let has_new_wal = is_in_wal_mode(&header) && lock != Access::Unlocked;
                 Ok(!has_new_wal && change_counter(&header) == *counter)
             }
             Self::Unknown => Ok(false),
         }
     }
+}
+
+fn read_header(database: &dyn Handle) -> io::Result<[u8; HEADER_BYTES]> {
+    let mut header = [0; HEADER_BYTES];
+    database.read_at(&mut header, 0)?;
+    Ok(header)
 }

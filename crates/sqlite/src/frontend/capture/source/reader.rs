@@ -5,6 +5,7 @@
 
 use super::frames::Span;
 use super::journal::Journal;
+use super::mark::Mark;
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
 use super::wal::{Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, has_auto_vacuum};
@@ -111,6 +112,8 @@ pub(crate) struct Reader {
     pub was_used: bool,
     /// A connection has followed the end.
     was_reopened: bool,
+    /// The count of commits when the file was found to have left its name.
+    pub mark_at_departure: Option<Mark>,
     last: Last,
     /// No event has reported a write since this stamp.
     quiet_stamp: Option<Stamp>,
@@ -151,6 +154,7 @@ impl Reader {
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
             was_reopened: false,
+            mark_at_departure: None,
             last: Last::Closed,
             quiet_stamp: None,
             baseline: None,
@@ -409,6 +413,9 @@ impl Reader {
     }
 
     fn leave(&mut self, was_open: bool) {
+        if self.mark_at_departure.is_none() {
+            self.mark_at_departure = Some(self.current_mark().unwrap_or(Mark::Unknown));
+        }
         self.state.end(Ending::Left { was_open });
     }
 

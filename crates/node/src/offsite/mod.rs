@@ -28,6 +28,7 @@ mod ownership;
 mod packer;
 mod partition;
 mod past;
+mod place;
 mod point;
 mod record;
 mod restore;

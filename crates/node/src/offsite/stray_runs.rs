@@ -9,7 +9,7 @@ use super::error::Error;
 use super::hosts::{self, Arrival};
 use super::line;
 use super::listing::Listing;
-use super::ownership::hash;
+use super::place::hash;
 use super::point::{Kind, Point, last_of_each_run, owner_record};
 use super::record::{Reason, Record};
 use super::writer::{Line, Writer};

@@ -268,9 +268,9 @@ fn markers_match_their_golden_file() {
     let runs = [run(0, 1_000), run(1, 20_000), Run { line, id: line.run_id(1), ..run(2, 40_000) }];
     let points = runs.map(|run| point(run, run.after + 1, run.began_ms + 500));
     let arrivals = [("0-1000", "one:/data"), ("1-20000", "two:/data")];
-    let arrivals = arrivals.map(|(run, host)| format!("{run}-{:016x}", ownership::hash(host)));
+    let arrivals = arrivals.map(|(run, host)| format!("{run}-{:016x}", place::hash(host)));
     bucket.put_markers(&hosts::folder(History::default()), arrivals).unwrap();
-    ownership::declare_line(&bucket, &runs[2], &["three:4439".to_owned()].into()).unwrap();
+    place::declare_line(&bucket, &runs[2], &["three:4439".to_owned()].into()).unwrap();
     let ends = [line::end_marker(&points[1], Millis(39_000)), line::takeover_marker(&points[1])];
     bucket.put_markers(bucket::POINTS, points.iter().map(Point::name).chain(ends)).unwrap();
     let mut written = Vec::new();

@@ -4,8 +4,9 @@ use super::bucket::{Bucket, POINTS};
 use super::cleanup::Cleanup;
 use super::error::Error;
 use super::line;
-use super::ownership::{self, Occasion};
+use super::ownership::Occasion;
 use super::packer::Sizes;
+use super::place;
 use super::point::Point;
 use super::retention::{DAY_MS, HOUR_MS};
 use super::round::{FAULT_GRACE_MS, Rounds};
@@ -133,7 +134,7 @@ impl Uploader {
     /// open for a bucket that hangs.
     #[doc(hidden)]
     pub fn stop_recorder(&self, source: &dyn Source) -> Option<impl FnOnce() + use<>> {
-        let marker = line::stop_marker(&self.last_written?, ownership::path(source)?);
+        let marker = line::stop_marker(&self.last_written?, place::path(source)?);
         let bucket = self.bucket.clone();
         Some(move || {
             // No write is lost, and the next start treats this like a crash.

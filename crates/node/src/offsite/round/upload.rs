@@ -9,7 +9,7 @@ use crate::offsite::manifest::{Files, Manifest, PackId, Part};
 use crate::offsite::partition::PartitionCopy;
 use crate::offsite::point::{Kind, Point, Run};
 use crate::offsite::source::{Source, salt};
-use crate::offsite::{drafts, ownership};
+use crate::offsite::{drafts, ownership, place};
 use crate::shard::Export;
 use highwater_base::Millis;
 use highwater_base::planted::{Bug, active};
@@ -222,7 +222,7 @@ impl Rounds {
         }
         let addresses = source.peer_addresses();
         if self.is_manifest_lost || self.recorded.as_ref() != Some(&addresses) {
-            ownership::declare_line(&self.bucket, &self.run, &addresses)?;
+            place::declare_line(&self.bucket, &self.run, &addresses)?;
             self.recorded = Some(addresses);
         }
         Ok(())

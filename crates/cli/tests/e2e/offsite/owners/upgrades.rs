@@ -150,6 +150,40 @@ fn copy_that_is_upgraded_first_does_not_become_the_owner() {
     assert_restores_beside(&bucket, "old real too", "old test");
 }
 
+/// Regression: the copy took a line without a record for its own, and became the owner.
+#[test]
+fn second_writer_stays_one_when_an_original_without_records_begins_a_line() {
+    for start in [Server::restart, deploy] {
+        let folder = folder();
+        let bucket = Bucket::new(folder.path());
+        let [mut production, mut staging] = with_older_copy(&bucket);
+        staging.restart();
+        append_and_wait(&base(&staging), "test");
+        staging.terminate();
+        let markers = || {
+            let entries = fs::read_dir(bucket.folder.join("points")).expect("listed");
+            Vec::from_iter(entries.map(|entry| entry.expect("listed").path()))
+        };
+        let earlier = markers();
+        deploy(&mut production);
+        append_and_wait(&base(&production), " too");
+        production.terminate();
+        for marker in markers().iter().filter(|marker| !earlier.contains(marker)) {
+            if ["/owner-", "-directory-", "-continues-", "-stopped-"].iter().any(|kind| text(marker).contains(kind)) {
+                fs::remove_file(marker).expect("removed");
+            }
+        }
+
+        start(&mut staging);
+        append_and_wait(&base(&staging), " again");
+        assert_restores_beside(&bucket, "old real too", "old test again");
+        wait_until_shared(&staging, true);
+        production.restart();
+        append_and_wait(&base(&production), "!");
+        assert_restores_beside(&bucket, "old real too!", "old test again");
+    }
+}
+
 /// Regression: the copy had every write of the points that it had added to the owner's line, and so passed for a move.
 #[test]
 fn takeover_holds_against_a_copy_that_is_upgraded_later() {

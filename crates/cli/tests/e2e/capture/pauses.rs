@@ -47,18 +47,21 @@ fn write_until(file: &Path, pragma: &str, reopens: bool, commits: &AtomicU64, is
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn writer_without_a_busy_timeout_waits_for_a_comparison_and_does_not_fail() {
-    for (mode, pragma, reopens) in [
-        ("DELETE", "journal_mode = MEMORY", true),
-        ("DELETE", "journal_mode = DELETE", true),
-        ("WAL", "locking_mode = EXCLUSIVE", true),
-        ("DELETE", "journal_mode = DELETE", false),
-        ("DELETE", "journal_mode = TRUNCATE", false),
-        ("DELETE", "journal_mode = PERSIST", false),
+    for (mode, pragma, reopens, has_unused_connection) in [
+        ("WAL", "locking_mode = EXCLUSIVE", true, true),
+        ("DELETE", "journal_mode = MEMORY", true, false),
+        ("DELETE", "journal_mode = DELETE", true, false),
+        ("WAL", "locking_mode = EXCLUSIVE", true, false),
+        ("DELETE", "journal_mode = DELETE", false, false),
+        ("DELETE", "journal_mode = TRUNCATE", false, false),
+        ("DELETE", "journal_mode = PERSIST", false, false),
     ] {
         let place = Place::new(Kind::Folder);
         let file = place.path(FILE);
         create(&place, FILE, 0);
         stock_write(&file, &format!("{FILLER}; PRAGMA journal_mode = {mode}"));
+        // It rules out a lease on the database.
+        let _unused = has_unused_connection.then(|| Connection::open(&file).unwrap());
         let gated = place.gated("URL data/");
         confirm(&gated);
         let (commits, is_done) = (AtomicU64::new(0), AtomicBool::new(false));

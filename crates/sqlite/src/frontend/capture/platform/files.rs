@@ -85,10 +85,13 @@ impl Files for OsFiles {
         }
     }
 
-    fn lease_next_journal(&self) -> io::Result<Option<Guard>> {
-        #[cfg(target_os = "linux")]
-        return super::next_journal::lease(&self.database);
-        #[cfg(not(target_os = "linux"))]
+    #[cfg(target_os = "linux")]
+    fn lease_next_log(&self, part: Part) -> io::Result<Option<Guard>> {
+        super::next_log::lease(&self.database, part)
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn lease_next_log(&self, _: Part) -> io::Result<Option<Guard>> {
         Err(ErrorKind::Unsupported.into())
     }
 

@@ -95,8 +95,8 @@ pub(crate) trait Files: Send + Sync {
     /// Makes each open of the file for writing wait in the kernel until the result is dropped. Unlike one of SQLite's
     /// locks, that fails no statement. `None` while the file is open for writing, and an error if there are no leases.
     fn try_lease(&self, part: Part) -> io::Result<Option<Guard>>;
-    /// The same for a journal that each transaction creates and deletes. It creates an empty one between two of them.
-    fn lease_next_journal(&self) -> io::Result<Option<Guard>>;
+    /// The same for a log that the writer creates and deletes again and again. It creates an empty one in between.
+    fn lease_next_log(&self, part: Part) -> io::Result<Option<Guard>>;
     /// Takes SQLite's exclusive lock until the result is dropped. `None` if there is a connection.
     fn try_exclude(&self) -> Option<Guard>;
     fn exists(&self, path: &[u8]) -> bool;

@@ -8,7 +8,7 @@ mod files;
 mod inotify;
 mod interface;
 #[cfg(target_os = "linux")]
-mod next_journal;
+mod next_log;
 pub(super) mod os;
 pub(super) mod processes;
 mod read_only;

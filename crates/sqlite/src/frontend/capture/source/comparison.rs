@@ -53,6 +53,8 @@ struct Comparison<'a> {
     sighting: Sighting,
     /// The time of the rounds that have made no progress.
     stalled_time: Duration,
+    /// Since when every round has waited for the holder of the exclusive lock to finish a call.
+    call_awaited_since: Option<Duration>,
     pause: Option<Pause<'a>>,
 }
 
@@ -75,6 +77,7 @@ impl Source {
             pages_read: None,
             sighting: Sighting::of(self)?,
             stalled_time: Duration::ZERO,
+            call_awaited_since: None,
             pause: None,
         };
         comparison.run()
@@ -131,7 +134,17 @@ impl Comparison<'_> {
         Ok(())
     }
 
+    /// Whether the holder of the exclusive lock may still be in a call. Earlier stalls do not count, because they may
+    /// have been under another lock. `since` is the start of the last round's wait.
+    fn awaits_call(&mut self, since: Option<Duration>) -> bool {
+        let now = self.source.files.now();
+        let since = since.unwrap_or(now);
+        self.call_awaited_since = Some(since);
+        now - since < CALL_TIME_MAX
+    }
+
     fn round(&mut self) -> Result<Round, ReadError> {
+        let call_awaited_since = self.call_awaited_since.take();
         // Before the poll, which then has every write that was made under that lock.
         let has_kept_dot_lock = self.source.has_kept_dot_lock();
         let is_under_accepted_lock = self.source.is_under_accepted_lock();
@@ -155,6 +168,9 @@ impl Comparison<'_> {
         let mut view = View::of(self.source.database.clone(), &reader);
         view.measure()?;
         let is_scan = self.unread.needs_scan();
+        // A write that has passed for a truncation, and was none, may be of a transaction that is still running.
+        let is_false_truncation = reader.shrunk_from.is_some_and(|pages| !(1..pages).contains(&view.pages));
+        reader.has_unjournaled_write |= is_false_truncation;
         if is_scan {
             reader.page_size = view.page_size;
             reader.shrunk_from = None;
@@ -169,7 +185,7 @@ impl Comparison<'_> {
         }
         // Deleted journals must explain the change counter, or a commit has left no journal to read.
         let is_explained = (reader.counter, reader.page_size) == (change_counter(&view.header), view.page_size)
-            && reader.shrunk_from.is_none_or(|pages| view.pages < pages);
+            && (is_scan || !is_false_truncation);
         reader.is_wal_mode = is_in_wal_mode(&view.header);
         let has_unjournaled_write = is_scan && reader.has_unjournaled_write;
         let has_log = reader.is_wal_mode || view.has_hot_journal();
@@ -181,7 +197,7 @@ impl Comparison<'_> {
             return Ok(Round::Unreadable(ReadError::Undecided));
         }
         if let Some(wal) = reader.wal.as_mut().filter(|wal| wal.may_be_closing) {
-            if self.stalled_time < CALL_TIME_MAX {
+            if self.awaits_call(call_awaited_since) {
                 return Ok(Round::Unreadable(ReadError::Locked));
             }
             wal.may_be_closing = false;
@@ -220,7 +236,7 @@ impl Comparison<'_> {
         if was_locked
             && is_following
             && reader.wal.is_none()
-            && (has_unjournaled_write || self.stalled_time < CALL_TIME_MAX)
+            && (has_unjournaled_write || self.awaits_call(call_awaited_since))
         {
             self.unread.add(&unread);
             return Ok(Round::Unreadable(ReadError::Locked));

@@ -75,10 +75,15 @@ impl<'a> Pause<'a> {
         if let Some(lease) = reopened.and_then(|part| await_lease(source, part)) {
             return Ok(Some(Self::Lease { _held: lease }));
         }
-        // SQLite's default mode, which has no busy timeout by default either. It gets no lock while leases work.
-        if !is_wal_mode
-            && now.journal_deletions > earlier.journal_deletions
-            && let Ok(lease) = source.files.lease_next_journal()
+        // Even an unused connection keeps the database open. SQLite has no busy timeout by default, so a writer that
+        // creates its logs gets no lock while leases work.
+        let recreated = if is_wal_mode {
+            Some(Part::Wal)
+        } else {
+            (now.journal_deletions > earlier.journal_deletions).then_some(Part::Journal)
+        };
+        if let Some(part) = recreated
+            && let Ok(lease) = source.files.lease_next_log(part)
         {
             return Ok(lease.map(|lease| Self::Lease { _held: lease }));
         }

@@ -342,6 +342,8 @@ impl Wal {
             return self.read_unpublished(version, pass);
         }
         if self.index.is_built && self.lock(WRITE)? != Access::Unlocked {
+            // A recovery takes that lock too.
+            self.is_overtaken |= self.may_have_recovered(self.read_index()?);
             return Ok(());
         }
         let known = self.search.take().filter(|it| it.cursor == cursor && version.is_some() && it.version == version);
@@ -352,9 +354,7 @@ impl Wal {
         let has_connections = self.is_attached()? || self.shm.as_ref().is_some_and(|shm| shm.is_deleted());
         let index = self.read_index()?;
         if (index.end, index.salt) != (self.index.end, self.index.salt) {
-            // A writer's later commits can wait, but a recovery may have published earlier ones.
-            let is_writer = self.count.is_some() && index.is_built && index.commits > self.index.commits;
-            self.is_overtaken |= found.commits > 0 && !is_writer;
+            self.is_overtaken |= found.commits > 0 && self.may_have_recovered(index);
             return Ok(());
         }
         let is_in_doubt = found.commits > 0 && has_connections && index.is_built && !is_write_locked;
@@ -394,6 +394,13 @@ impl Wal {
             _ => self.is_overtaken = true,
         }
         Ok(())
+    }
+
+    /// Whether the wal-index has changed since the last read, and not just by a writer. A writer's later commits can wait,
+    /// but a recovery may publish earlier ones.
+    fn may_have_recovered(&self, now: Index) -> bool {
+        let is_writer = self.count.is_some() && now.is_built && now.commits > self.index.commits;
+        (now.end, now.salt) != (self.index.end, self.index.salt) && !is_writer
     }
 
     /// Reads the rest of a deleted `-wal`. `is_close` says that the `-shm` went first, as in SQLite's last close.

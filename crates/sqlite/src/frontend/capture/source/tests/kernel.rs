@@ -80,6 +80,8 @@ pub struct Schedule {
     /// The chance that events are lost before the reader takes them.
     pub overflow_percent: u64,
     pub has_leases: bool,
+    /// A connection keeps the database open, and never takes a lock.
+    pub has_unused_connection: bool,
 }
 
 pub struct World {
@@ -90,8 +92,8 @@ pub struct World {
     pub catcher: Catcher,
     /// How many leases capture has got.
     pub leases: u32,
-    /// How many empty journals it has created for one.
-    pub created_journals: u32,
+    /// How many empty logs it has created for one.
+    pub created_logs: u32,
     this: Weak<Mutex<World>>,
 }
 
@@ -172,7 +174,7 @@ impl Kernel {
                 random: SplitMix::new(!seed),
                 catcher: Catcher::default(),
                 leases: 0,
-                created_journals: 0,
+                created_logs: 0,
                 this: this.clone(),
             })
         });
@@ -228,8 +230,10 @@ impl Files for Kernel {
         if !world.schedule.has_leases || !world.disk.names.contains_key(&part) {
             return Err(io::ErrorKind::Unsupported.into());
         }
-        let is_open =
-            if part == Part::Database { world.program.is_connected() } else { world.disk.inode(part).is_open };
+        let is_open = match part {
+            Part::Database => world.program.is_connected() || world.schedule.has_unused_connection,
+            _ => world.disk.inode(part).is_open,
+        };
         if is_open {
             return Ok(None);
         }
@@ -239,21 +243,21 @@ impl Files for Kernel {
         Ok(Some(Box::new(guard)))
     }
 
-    fn lease_next_journal(&self) -> io::Result<Option<Guard>> {
+    fn lease_next_log(&self, part: Part) -> io::Result<Option<Guard>> {
         const ATTEMPTS: u32 = 100;
         for _ in 0..ATTEMPTS {
-            let mut world = call(&self.world, "lease_next_journal");
+            let mut world = call(&self.world, "lease_next_log");
             if !world.schedule.has_leases {
                 return Err(io::ErrorKind::Unsupported.into());
             }
             // The kernel keeps the directory locked until it has reported a deletion.
             let is_in_call = matches!(world.program.steps.front(), Some(Step::Report(_)));
-            if !is_in_call && !world.disk.names.contains_key(&Part::Journal) {
+            if !is_in_call && !world.disk.names.contains_key(&part) {
                 let (guard, disk) = (Arc::new(()), &mut world.disk);
-                disk.names.insert(Part::Journal, disk.inodes.len());
+                disk.names.insert(part, disk.inodes.len());
                 disk.inodes.push(Inode { lease: Arc::downgrade(&guard), ..Inode::default() });
-                disk.events.push(Event::Created(Part::Journal));
-                world.created_journals += 1;
+                disk.events.push(Event::Created(part));
+                world.created_logs += 1;
                 return Ok(Some(Box::new(guard)));
             }
         }

@@ -7,6 +7,7 @@ mod kernel;
 mod program;
 
 use super::*;
+use crate::frontend::capture::platform::Event;
 use bytes::{Database, PAGE, offset, write};
 use highwater_base::Random as _;
 use kernel::{Kernel, Schedule};
@@ -167,6 +168,7 @@ fn simulate(seed: u64, modes: &[Mode]) -> Run {
         late_percent: pick(&[0, 50, 95]),
         overflow_percent: pick(&[0, 0, 0, 0, 3, 100]),
         has_leases: !seed.is_multiple_of(4),
+        has_unused_connection: seed.is_multiple_of(3),
     };
     kernel.world().schedule = schedule;
     kernel.world().program.modes = modes.to_vec();
@@ -194,7 +196,7 @@ struct Coverage {
     /// Comparisons that read only named pages.
     partial_comparisons: u32,
     leases: u32,
-    created_journals: u32,
+    created_logs: u32,
     kills: u32,
 }
 
@@ -206,7 +208,7 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
         coverage.transactions += run.transactions;
         coverage.partial_comparisons += run.comparisons - run.scans;
         coverage.leases += run.kernel.world().leases;
-        coverage.created_journals += run.kernel.world().created_journals;
+        coverage.created_logs += run.kernel.world().created_logs;
         coverage.kills += run.kernel.world().program.kills;
     }
     assert!(coverage.kills > 100);
@@ -215,7 +217,8 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
 
 #[test]
 fn wal_is_followed_in_any_interleaving() {
-    assert!(simulate_all(&[Mode::Wal]).transactions > 200);
+    let coverage = simulate_all(&[Mode::Wal]);
+    assert!(coverage.transactions > 200 && coverage.created_logs > 0);
 }
 
 #[test]
@@ -226,7 +229,7 @@ fn private_wal_index_is_followed_in_any_interleaving() {
 #[test]
 fn deleted_journals_are_followed_in_any_interleaving() {
     let coverage = simulate_all(&[Mode::Delete]);
-    assert!(coverage.partial_comparisons > 200 && coverage.created_journals > 0);
+    assert!(coverage.partial_comparisons > 200 && coverage.created_logs > 0);
 }
 
 #[test]
@@ -337,4 +340,31 @@ fn exclusive_transaction_that_has_written_nothing_does_not_hold_a_scan_up() {
     run.kernel.world().disk.inode(Part::Database).locks.insert(shared.start, Access::Exclusive);
     run.confirm();
     assert_eq!((run.position, run.scans), (2, 1));
+}
+
+/// Regression: a transaction without a journal passed for the truncation that can follow a journal's deletion.
+#[test]
+fn write_that_follows_a_journal_and_shrinks_nothing_may_be_uncommitted() {
+    for seed in 0..10 {
+        let mut run = Run::new(seed, Mode::Delete);
+        run.act(&[Action::Fail, Action::Open(Mode::Memory)]);
+        Run::act_until(&run.kernel, Action::Commit, |step| matches!(step, Step::Report(Event::Written(_))));
+        run.kernel.world().run(1);
+        // The transaction stays open for as long as the comparison lasts.
+        run.kernel.world().program.steps.clear();
+        assert!(!run.capture(Depth::Thorough), "seed {seed}");
+    }
+}
+
+/// Regression: earlier stalls of a comparison used up the time that the holder of a new lock gets to report its write.
+#[test]
+fn write_whose_event_is_late_is_not_stored_after_a_stall() {
+    simulate(696, &[Mode::Delete, Mode::Truncate, Mode::Persist, Mode::Exclusive, Mode::Memory]);
+    simulate(6_327, &[Mode::DotLockedMemory, Mode::Delete]);
+}
+
+/// Regression: without events, the lock of a recovery passed for that of a writer, whose commit can wait.
+#[test]
+fn commit_of_a_killed_writer_is_seen_during_its_recovery() {
+    simulate(16_262, &[Mode::PrivateWal, Mode::Wal]);
 }

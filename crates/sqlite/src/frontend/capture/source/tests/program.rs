@@ -152,6 +152,7 @@ impl Program {
             None if self.modes.is_empty() => {}
             None if !self.is_connected() && disk.is_leased(Main) => {}
             Some(Step::Write(Journal, ..)) if disk.is_leased(Journal) => {}
+            Some(Step::Create(Wal | Index, _) | Step::Lock(Index, _, Exclusive)) if disk.is_leased(Wal) => {}
             None => {
                 let action = self.choose(disk);
                 self.begin(action, disk);
@@ -172,8 +173,10 @@ impl Program {
         disk.trace.push(step.describe());
         let mut event = None;
         match step {
-            // Capture has created it since the transaction began.
-            Step::Create(Journal, _) if disk.names.contains_key(&Journal) => {}
+            // Capture has created it since the action began.
+            Step::Create(part @ (Journal | Wal), _) if disk.names.contains_key(&part) => {
+                disk.inode(part).is_open = true
+            }
             Step::Create(part, bytes) => {
                 disk.names.insert(part, disk.inodes.len());
                 disk.inodes.push(Inode::default());

@@ -26,6 +26,8 @@ use std::time::{Duration, Instant};
 const FIRST_REPORT: Duration = Duration::from_secs(2);
 /// While files are pending, a new machine waits for this one to notice its start.
 const HANDOVER_POLL: Duration = Duration::from_secs(2);
+/// How soon a run notices that its adoption is stored. Looking takes no request.
+const ADOPTION_POLL: Duration = Duration::from_millis(20);
 const SUCCESSOR_POLL: Duration = Duration::from_millis(500);
 /// Longer than the repetition of one lost request.
 const SLOW_CHECK: Duration = Duration::from_secs(3);
@@ -235,7 +237,7 @@ impl Captures {
     /// Records the end of first uploads. In a directory it also reports the databases, and notices another machine's
     /// start while no response asks for that.
     fn follow_streams(&self) {
-        self.record_renames_for(FIRST_REPORT);
+        self.record_for(FIRST_REPORT);
         while self.report() {
             *self.asked_at.locked() = Some(Instant::now());
             let has_responded = self.check_last_start(Duration::ZERO) && self.stream.is_some();
@@ -260,14 +262,11 @@ impl Captures {
     }
 
     fn await_next_report(&self) {
-        let Some(files) = &self.files else { return self.record_renames_for(DirectoryStream::REPORT_INTERVAL) };
         let began = Instant::now();
         while let Some(left) = DirectoryStream::REPORT_INTERVAL.checked_sub(began.elapsed()) {
-            self.record_renames_for(left.min(HANDOVER_POLL));
-            if self.roster.as_ref().is_some_and(|roster| roster.locked().has_stored_adoption(Some(files))) {
-                self.record_members(|_| false);
-            }
-            if let Some(id) = files.handover_id()
+            self.record_for(if self.files.is_some() { left.min(HANDOVER_POLL) } else { left });
+            if let Some(files) = &self.files
+                && let Some(id) = files.handover_id()
                 && self.ownerships[0].last_record().is_some_and(|record| record.handover == Some(id))
             {
                 log!("another machine is starting, and waits for this one's last files");
@@ -276,6 +275,21 @@ impl Captures {
                 (self.driver.locked().host.stop_program)();
             }
         }
+    }
+
+    /// Records renames and the end of an adoption as they come. Until that end, a restore reports an unfinished one.
+    fn record_for(&self, time: Duration) {
+        let deadline = Instant::now() + time;
+        let left = || deadline.saturating_duration_since(Instant::now());
+        while let Some(roster) = self.roster.as_ref().filter(|it| it.locked().awaits_adoption() && !left().is_zero()) {
+            let is_stored = roster.locked().has_stored_adoption(self.files.as_ref());
+            if is_stored {
+                self.record_members(|_| false);
+                break;
+            }
+            self.record_renames_for(left().min(ADOPTION_POLL));
+        }
+        self.record_renames_for(left());
     }
 
     fn record_renames_for(&self, time: Duration) {

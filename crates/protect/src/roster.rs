@@ -42,6 +42,10 @@ impl Roster {
         self.adopted = Some(databases.iter().map(|it| (it.clone(), it.capture.logged_commit())).collect());
     }
 
+    pub fn awaits_adoption(&self) -> bool {
+        self.adopted.is_some()
+    }
+
     pub fn has_stored_adoption(&self, files: Option<&Running>) -> bool {
         let is_stored = |(database, commit): &(Arc<Database>, u64)| database.capture.acknowledged_commit() >= *commit;
         self.adopted.as_ref().is_some_and(|adopted| adopted.iter().all(is_stored)) && files.is_none_or(Running::has_cut)

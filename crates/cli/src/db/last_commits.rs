@@ -33,6 +33,11 @@ pub(super) fn time_ms(url: &str, last: &Point, nodes: Option<&Nodes>) -> Result<
         return Ok(last.time_ms);
     }
     // A description does not reach the start of a large commit.
+    replayed_time_ms(url, nodes)
+}
+
+/// The time of the last commit of the database at `url`, as a restore would find it.
+pub(super) fn replayed_time_ms(url: &str, nodes: Option<&Nodes>) -> Result<Option<u64>> {
     let history = restore::history(url, connect_options(nodes), Until::END, 0, &mut |_| ())?;
     Ok(history.last.time.map(|time| time.0))
 }

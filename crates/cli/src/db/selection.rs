@@ -275,6 +275,15 @@ pub(super) fn split<'a>(url: &'a str, nodes: Option<&Nodes>) -> Option<(&'a str,
     Some((directory, OsString::from_vec(percent_decode_str(rest).collect()).into()))
 }
 
+/// The URL of the directory whose catalog counts the database at `url` as deleted.
+pub(super) fn deleted_from<'a>(url: &'a str, nodes: Option<&Nodes>) -> Option<&'a str> {
+    let (directory, path) = split(url, nodes)?;
+    let (name, options) = (path.to_str()?, Options { timeout: Duration::ZERO, ..files::options(nodes) });
+    // The list of the files can be long, and a current database needs none of it.
+    let is_member = record::read(directory, &options).ok()?.members.contains(name);
+    (!is_member && Stored::open(directory, &options).ok()??.is_deleted(name)).then_some(directory)
+}
+
 /// Like [`split`], if that path is among the other files at this time. A database that has had its name keeps its stream
 /// at `url`, and must not pass for it. If nothing has taken that name, it warns.
 pub(super) fn stored_as_file<'a>(

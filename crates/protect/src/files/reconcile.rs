@@ -254,7 +254,10 @@ fn require_none(failures: &BTreeMap<Name, String>, store: &Store, options: &Opti
     let Some((_, cause)) = failures.first_key_value() else { return Ok(()) };
     damage::hand_over(store, None, options);
     let failed = list(failures.keys()).unwrap_or_default();
-    Err(Error::Other(format!("cannot restore {failed}: {cause}. To start without a file, --exclude it")))
+    Err(Error::Other(format!(
+        "cannot restore {failed}: {cause}. To start without a file, --exclude it. To give it up for good, then start on that \
+         disk once with --adopt and without the pattern"
+    )))
 }
 
 /// Some of the names, for a message. `None` if there are none.

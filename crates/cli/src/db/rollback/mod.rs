@@ -9,7 +9,7 @@ pub(super) use directory::finish;
 
 use super::local::disk;
 use super::subject::{Prefer, resolve};
-use super::times;
+use super::{selection, times};
 use crate::addresses::Operand;
 use crate::output::{self, Progress};
 use crate::{confirm, exit, scratch};
@@ -69,6 +69,7 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     }
     let mode = arguments.commit.map(RestoreMode::Commit).or(arguments.at.map(RestoreMode::At));
     let mode = mode.context("give --commit or --at")?;
+    warn_if_deleted(url, nodes.as_ref());
     let rollback =
         Rollback::prepare(disk(), url, mode, scratch.path(), Options::from_environment, nodes, &mut progress())
             .map_err(exit::of)?;
@@ -104,6 +105,16 @@ pub fn run(arguments: &Arguments, nodes: Option<Nodes>) -> Result<()> {
     }
     println!("undo it with `highwater db rollback {} --commit {}{}`", quoted(url), done.previous, key_flag(url));
     Ok(())
+}
+
+/// A directory's catalog decides which of its databases exist, whatever their streams hold.
+fn warn_if_deleted(url: &str, nodes: Option<&Nodes>) {
+    if let Some(directory) = selection::deleted_from(url, nodes) {
+        eprintln!(
+            "highwater: warning: this database was deleted from {directory}, and its own rollback does not bring it back. \
+             Roll that directory back instead, or restore the database to a file and move that into the running directory"
+        );
+    }
 }
 
 fn explain(url: &str, rollback: &Rollback) {

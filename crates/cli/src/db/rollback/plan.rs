@@ -209,8 +209,11 @@ impl<'a> Plan<'a> {
     }
 
     fn last_commit_ms(&self, described: &Described, member: &Member) -> Result<Option<u64>> {
-        let Some(last) = &described.get(member)?.1.last else { return Ok(None) };
-        last_commits::time_ms(&member.url, last, self.nodes)
+        // The program is fenced by now, so a database that can be restored must not fail the rollback here.
+        let Ok((_, contents)) = described.get(member) else {
+            return last_commits::replayed_time_ms(&member.url, self.nodes);
+        };
+        contents.last.as_ref().map_or(Ok(None), |last| last_commits::time_ms(&member.url, last, self.nodes))
     }
 }
 

@@ -25,6 +25,9 @@ pub const PRODUCER_ID: &str = "sqlite-ursula-vfs/2";
 /// The size limit of a batch, including its header.
 pub const BATCH_BYTES_MAX: u64 = 4 << 20;
 
+/// The size of a claim: a header, a nonce and a lineage.
+pub(crate) const CLAIM_BYTES: u64 = HEADER_BYTES as u64 + 32;
+
 #[cfg(test)]
 mod tests;
 

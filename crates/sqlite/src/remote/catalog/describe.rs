@@ -4,15 +4,13 @@ use super::{
     Description, LastCommitSink, Stored, TAIL_BYTES, batches, first_boundary, invalid, not_found, record_header,
 };
 use crate::formats::batch::{
-    Batch, Body, Boundary, ClaimNote, FILES_MAGIC, HEADER_BYTES, Header, Kind, StreamReader, Until,
+    Batch, Body, Boundary, CLAIM_BYTES, ClaimNote, FILES_MAGIC, HEADER_BYTES, Header, Kind, StreamReader, Until,
 };
 use crate::formats::record;
 use highwater_base::{Millis, Offset};
 use std::collections::BTreeSet;
 use std::io;
 
-/// A header, a nonce and a lineage.
-const CLAIM_BYTES: u64 = HEADER_BYTES as u64 + 32;
 const FIRST_COMMIT: u64 = 1;
 
 impl Stored<'_> {
@@ -58,8 +56,12 @@ impl Stored<'_> {
         let mut tail = Tail { stored: self, starts, start, known_epoch: start.epoch };
         if self.retained == Offset(0) {
             let mut reader = StreamReader::resume(Boundary::default(), Until { lsn: 1, time: Millis(0) });
-            self.replay(&mut reader, &mut LastCommitSink::default())?;
-            description.oldest = Some((1, reader.stopped_at()));
+            match self.replay(&mut reader, &mut LastCommitSink::default()) {
+                Ok(()) => description.oldest = Some((1, reader.stopped_at())),
+                // A repair leaves lost first commits behind a snapshot, from which the database can be restored.
+                Err(_) if latest.is_some() => {}
+                Err(error) => return Err(error),
+            }
             if latest.is_none() {
                 description.retention_ms = reader.retention_ms().unwrap_or(manifest.retention_ms);
                 tail.known_epoch = reader.epoch();

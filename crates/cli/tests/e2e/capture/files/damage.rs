@@ -371,3 +371,51 @@ fn a_repaired_catalog_does_not_pass_for_the_time_that_it_has_lost() {
     place.run(&format!("db restore URL then/ --at {time}")).fails(6, &["missing or outdated"]);
     place.run(&format!("db rollback URL --at {time} --yes")).fails(1, &["damaged"]);
 }
+
+/// Regression: the rollback fenced the program, and then failed to describe that database.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_directory_rolls_back_after_the_first_objects_of_a_database_are_lost() {
+    for (harm, slot) in [(Harm::Lose, 0), (Harm::Cut, 1), (Harm::Flip, 1)] {
+        let (place, gated) = running(Kind::Folder);
+        harm.apply(&slots(&place, "a.db")[slot]);
+        let time = humantime::format_rfc3339_millis(std::time::SystemTime::now());
+        // The change must have a later time than that.
+        std::thread::sleep(std::time::Duration::from_millis(2));
+        stock_write(&place.path("data/a.db"), &insert(4));
+        confirm(&gated);
+        gated.capture.stop();
+        place.run("db status URL/a.db").ok();
+        place.run(&format!("db rollback URL --at {time} --yes")).ok();
+        assert_eq!(place.restored("URL/a.db"), "1,2,3", "{harm:?}");
+    }
+}
+
+/// Regression: the stream passed for one that was taken back, and after a cut no flag let any machine start.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_disk_that_wrote_last_repairs_the_claim_of_a_run_without_commits() {
+    for harm in HARMS {
+        let (place, gated) = running(Kind::Folder);
+        gated.capture.stop();
+        place.run("protect URL data/ -- true").ok();
+        harm.apply(slots(&place, "a.db").last().unwrap());
+        place.run("db verify URL");
+        place.run("protect URL data/ -- true").ok();
+        assert_eq!(lacking(&place, "URL"), [""; 0], "{harm:?}");
+        place.run("protect URL new/ -- true").ok();
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn advice_gives_up_a_file_that_is_lost_together_with_its_machine() {
+    let (place, gated) = running(Kind::Folder);
+    gated.capture.stop();
+    Harm::Lose.apply(&object(&place, "", "chunk"));
+    place.run("protect URL new/ -- true").fails(1, &["cannot restore first", "--exclude", "--adopt"]);
+    place.run("protect URL new/ --exclude first -- true").ok();
+    place.run("protect URL new/ --adopt -- true").fails(0, &["deletes 1 stored path"]);
+    assert_eq!(super::listed(&place, "URL"), "a.db b.db second third");
+    place.run("protect URL newer/ -- true").ok();
+}

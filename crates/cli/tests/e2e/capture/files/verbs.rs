@@ -297,3 +297,16 @@ fn a_time_at_which_files_were_changing_gives_an_earlier_state_and_says_so() {
     place.run(&format!("db rollback URL --at {} --yes", earlier[0])).fails(0, &["ms earlier"]);
     assert!(!place.run(&format!("ls URL --at {quiet}")).fails(0, &[]).contains("earlier"));
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rollback_of_a_deleted_database_says_that_it_stays_deleted() {
+    let place = Place::new(Kind::Folder);
+    for file in ["data/a.db", "data/b.db"] {
+        place.sql("URL data/ --files", file, CREATE).ok();
+    }
+    let warns = || place.run("db rollback URL/b.db --commit 1 --yes").fails(0, &[]).contains("does not bring it back");
+    assert!(!warns());
+    place.run("protect URL data/ -- rm data/b.db").ok();
+    assert!(warns());
+}

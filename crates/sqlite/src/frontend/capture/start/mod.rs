@@ -285,7 +285,9 @@ impl Start<'_> {
             if is_replaced { CatchUp::Replaced } else { stream::catch_up(context, self.url, Some(&before))? };
         // The survey meets a failure again, and reports it.
         if caught_up == CatchUp::Replaced && lost_end::record(context, &before).unwrap_or(false) {
-            context.notice("warning: its bucket has lost its last commits, which are replaced from this disk");
+            context.notice(
+                "warning: its bucket has lost its last commits or its last claim, which is repaired from this disk",
+            );
             caught_up = stream::catch_up(context, self.url, Some(&before))?;
         }
         survey.mirror = if caught_up == CatchUp::Replaced { MirrorState::Orphaned } else { MirrorState::Usable };

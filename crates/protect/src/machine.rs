@@ -330,12 +330,6 @@ impl<H: Clone> Machine<H> {
         for file in changes.touched {
             outputs.extend(self.wake(file));
         }
-        // Most opens only read, so the member gets threads only if it cannot fall asleep again.
-        for file in changes.opened {
-            if self.wake(file.clone()).is_some() {
-                outputs.push(Output::TrySleep(self.members[&file].clone()));
-            }
-        }
         // No event shows the close of a database that was deleted while it was open.
         let has_stopped = !self.lingering.is_empty() || !self.stopped.is_empty();
         self.lingering.clear();
@@ -343,6 +337,13 @@ impl<H: Clone> Machine<H> {
         // Before the starts, because a capture folder may have moved with its database.
         if changes.has_removal || may_have_closed || !changes.created.is_empty() {
             outputs.extend(self.awake().cloned().map(Output::RemoveIfDeleted));
+        }
+        // Most opens only read, so the member gets threads only if it cannot fall asleep again. This follows the removals,
+        // because no member may be removed while it sleeps.
+        for file in changes.opened {
+            if self.wake(file.clone()).is_some() {
+                outputs.push(Output::TrySleep(self.members[&file].clone()));
+            }
         }
         if !changes.created.is_empty() {
             outputs.push(Output::AwaitFolders(changes.created.clone()));

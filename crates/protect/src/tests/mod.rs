@@ -8,8 +8,10 @@ mod disk;
 mod program;
 mod world;
 
+use crate::machine::{Changes, Input, Machine, Origin, Output, Purpose};
 use highwater_base::planted::{Bug, plant};
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use world::{Violation, simulate};
 
 const SEEDS: u64 = 150;
@@ -59,6 +61,17 @@ fn a_seed_gives_one_run() {
     for seed in 0..5 {
         assert_eq!(simulate(seed).unwrap(), simulate(seed).unwrap());
     }
+}
+
+/// Regression: it fell asleep, was deleted and then removed within one examination, which ended `protect` with a panic.
+#[test]
+fn member_that_was_only_opened_is_not_removed_while_it_may_be_asleep() {
+    let (mut machine, file) = (Machine::new(true), PathBuf::from("a.db"));
+    machine.step(0, Input::Joined(file.clone(), Origin::Found, ()));
+    machine.step(0, Input::Slept(file.clone()));
+    let changes = Changes { opened: [file].into(), has_removal: true, ..Changes::default() };
+    let outputs = machine.step(0, Input::Examined(Purpose::Tick, changes));
+    assert!(matches!(outputs[..], [Output::TrySleep(_), Output::Settle(_)]), "{outputs:?}");
 }
 
 #[track_caller]

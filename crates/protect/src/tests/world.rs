@@ -363,7 +363,8 @@ impl World {
                 capture if member.has_left => {
                     hold.step(self.now_ms, Progress { is_stopped: false, ..capture.progress() })
                 }
-                capture if capture.lingers(&self.disk.borrow()) => hold
+                // As in production, only once it has noticed the deletion.
+                capture if capture.progress().is_stopped && capture.lingers(&self.disk.borrow()) => hold
                     .step(self.now_ms, Progress { logged_ticket: u64::MAX, is_stopped: false, ..capture.progress() }),
                 capture => hold.step(self.now_ms, capture.progress()),
             };

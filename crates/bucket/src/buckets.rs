@@ -231,6 +231,15 @@ impl Buckets {
         stream.run(PROGRESS_TIMEOUT, None, async |log| log.rebuild_root(content_type).await)
     }
 
+    /// Like [`Self::rebuild_root`], for a stream that is never claimed.
+    /// # Errors
+    /// A request failed.
+    pub fn rebuild_unowned_root(&self, url: &str, content_type: &str) -> Result<bool> {
+        let stream = self.stream(url)?;
+        stream.require_conditions(PROGRESS_TIMEOUT)?;
+        stream.run(PROGRESS_TIMEOUT, None, async |log| log.rebuild_unowned_root(content_type).await)
+    }
+
     /// Lets this process read a stream that has a lost or corrupt root, and returns whether it now can. Its last slots
     /// may be missing unnoticed, and every write to it then fails.
     /// # Errors

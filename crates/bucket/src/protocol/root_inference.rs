@@ -27,6 +27,16 @@ impl Log<'_> {
     /// Stores the inferred root of a stream that has had an owner. Returns `false` if the root is intact, or the stream
     /// has neither its first bytes nor a snapshot.
     pub async fn rebuild_root(&self, content_type: &str) -> Result<bool> {
+        // Invariant 3: each claim has added many bytes, so the end exceeds every earlier epoch, and fences its owner.
+        self.store_inferred_root(content_type, |end| end).await
+    }
+
+    /// The same for a stream to which anyone appends without a claim, which any epoch but 0 would prevent.
+    pub async fn rebuild_unowned_root(&self, content_type: &str) -> Result<bool> {
+        self.store_inferred_root(content_type, |_| 0).await
+    }
+
+    async fn store_inferred_root(&self, content_type: &str, epoch_at_end: fn(u64) -> u64) -> Result<bool> {
         let Some(mut root) = self.root_from_listings(content_type).await? else { return Ok(false) };
         // One of them has been read, so the key is right. A root with another key would lock every reader out.
         if root.snapshot.is_none() && !self.has_first_object(&root).await? {
@@ -34,8 +44,7 @@ impl Log<'_> {
         }
         let slots = self.slot_ranges(&self.list_tail(&root).await?, root.packed);
         root.end = slots.last().map_or(root.packed, |last| last.end);
-        // Invariant 3: each claim has added many bytes, so this exceeds every earlier epoch, and fences its owner.
-        root.epoch = root.end;
+        root.epoch = epoch_at_end(root.end);
         // Nothing shows whether the first bytes have expired or are lost. So they count as lost, and the owner's audit
         // asks for a snapshot.
         root.retained = 0;

@@ -160,6 +160,9 @@ pub(super) fn snapshot(subject: &Subject, yes: bool, nodes: Option<&Nodes>, json
 /// A restore verifies every checksum.
 pub(super) fn verify(subject: &Subject, nodes: Option<&Nodes>, json: bool) -> Result<()> {
     let scratch = scratch_directory()?;
+    if subject.is_directory {
+        whole::warn_of_unusable_starts(&subject.url, nodes);
+    }
     let database = |member: &Member, page: &mut Page| {
         let Restored { lsn, pages, .. } =
             Download::new(&member.url, RestoreMode::Detached, scratch.path(), nodes)?.restored;

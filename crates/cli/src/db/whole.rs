@@ -8,7 +8,7 @@ use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded};
 use highwater_protect::record::{self, FILES};
-use highwater_sqlite::capture::WriterRecord;
+use highwater_sqlite::capture::{DirectoryStream, WriterRecord, key_flag, quoted};
 use std::collections::BTreeSet;
 
 /// Warns of an unfinished operation, and names and returns the members of which nothing is left. `stored` are those
@@ -45,6 +45,18 @@ pub(super) fn check_record(
         }
     }
     Ok(lost)
+}
+
+/// The stream of a directory's starts holds no data, but a rollback or a move cannot fence the program without it.
+pub(super) fn warn_of_unusable_starts(url: &str, nodes: Option<&Nodes>) {
+    if DirectoryStream::exists(url, &options(nodes)).is_err_and(|error| error.kind() == Code::Rejected) {
+        eprintln!(
+            "highwater: warning: the record of the starts at {url} is damaged. No data is lost, but a rollback or a move fails \
+             until `protect` starts, or you run `highwater db dismiss {}{}`",
+            quoted(format!("{url}{}", DirectoryStream::SUFFIX)),
+            key_flag(url)
+        );
+    }
 }
 
 /// Says so if a directory's state is that of `used` rather than of `wanted`.

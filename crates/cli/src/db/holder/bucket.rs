@@ -14,7 +14,7 @@ use highwater_parallel::Jobs;
 use highwater_protect::{Contact, names};
 use highwater_server::bucket::read_key;
 use highwater_sqlite::batch::CONTENT_TYPE;
-use highwater_sqlite::capture::{DirectoryStream, WriterStream};
+use highwater_sqlite::capture::{DirectoryStream, Options, WriterStream, record_content_type};
 use highwater_sqlite::catalog::Stored;
 use std::collections::BTreeSet;
 use std::io;
@@ -123,8 +123,13 @@ impl Holder for InBucket<'_> {
     }
 
     fn rebuild_root(&self) -> bool {
+        // With a database's content type, records would count as a damaged database, and refuse every start.
+        let rebuilt = record_content_type(self.url, &Options::default()).map(|records| match records {
+            Some(content_type) => self.buckets.rebuild_unowned_root(self.url, content_type),
+            None => self.buckets.rebuild_root(self.url, CONTENT_TYPE),
+        });
         // The start meets a failure again.
-        self.buckets.rebuild_root(self.url, CONTENT_TYPE).unwrap_or(false)
+        matches!(rebuilt, Ok(Ok(true)))
     }
 
     fn without_roots(&self) -> Result<Vec<String>> {

@@ -21,8 +21,8 @@ use std::os::unix::fs::{FileExt as _, MetadataExt, OpenOptionsExt as _, Permissi
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-const STREAM_SUFFIX: &str = "/file-access";
-const CONTENT_TYPE: &str = "application/vnd.highwater.file-access.v1";
+pub(super) const STREAM_SUFFIX: &str = "/file-access";
+pub(super) const CONTENT_TYPE: &str = "application/vnd.highwater.file-access.v1";
 const DEFAULT_MODE: u32 = 0o644;
 const DEFAULT_DIRECTORY_MODE: u32 = 0o755;
 const STICKY_AND_SHARED: u32 = 0o1002;

@@ -15,7 +15,7 @@ use highwater_client::{Append, Written};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
-const CONTENT_TYPE: &str = "application/vnd.highwater.directory.v1";
+pub(super) const CONTENT_TYPE: &str = "application/vnd.highwater.directory.v1";
 /// A claim is rejected if an earlier attempt, or another start, has come first.
 const CLAIMS_MAX: u32 = 3;
 /// A server that hangs delays the end of a capture by this much.

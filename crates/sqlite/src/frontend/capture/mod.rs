@@ -26,6 +26,7 @@ mod offline;
 mod options;
 mod pending;
 mod platform;
+mod record_streams;
 mod recovery;
 mod retention;
 mod run;
@@ -64,6 +65,7 @@ pub use offline::{
 };
 pub use options::{CaptureError, Event, Options, Retention};
 pub use pending::PendingStart;
+pub use record_streams::record_content_type;
 pub use run::handle::{Capture, Finished, Sidecar};
 pub use run::lingering::ReplacedFile;
 pub use run::worker::full_comparisons;

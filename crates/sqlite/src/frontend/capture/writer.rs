@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-const CONTENT_TYPE: &str = "application/vnd.highwater.writer.v1";
+pub(super) const CONTENT_TYPE: &str = "application/vnd.highwater.writer.v1";
 
 /// The record at the URL of a database or a directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

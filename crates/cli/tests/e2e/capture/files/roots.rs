@@ -5,8 +5,10 @@ use super::damage::{HARMS, Harm, lacking, objects, running, slots};
 use super::{tree, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{ROWS, insert, replace_folder};
+use crate::capture::site::{CREATE, ROWS, insert, replace_folder};
 use crate::content::{stock, stock_write};
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::time::SystemTime;
 
 #[test]
@@ -235,4 +237,38 @@ fn a_lost_member_is_dismissed_although_another_root_cannot_be_rebuilt() {
     std::fs::remove_dir_all(place.path("replica/app/b.db")).unwrap();
     place.run("db dismiss URL").fails(0, &["a.db cannot be rebuilt"]);
     assert!(!place.run("db restore URL copy/").stderr.contains("lost all of b.db"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn verification_names_the_lost_root_of_the_starts_that_a_move_needs() {
+    let (place, gated) = running(Kind::Folder);
+    gated.capture.stop();
+    Harm::Lose.apply(&place.path("replica/app/.protect/root"));
+    place.follow(place.run("db verify URL").fails(0, &["record of the starts"]), "dismiss").ok();
+    assert!(!place.run("db verify URL").fails(0, &[]).contains("is damaged"));
+    place.run("db move URL URL-2 --yes").ok();
+}
+
+/// Regression: the record came back as a database, which no start could restore.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rebuilt_record_of_a_private_database_keeps_its_mode() {
+    let place = Place::new(Kind::Folder);
+    let mode = |file| std::fs::metadata(place.path(file)).expect("it exists").permissions().mode() & 0o777;
+    std::fs::create_dir_all(place.path("data")).expect("it is created");
+    // The second has the name of such a record.
+    for database in ["data/a.db", "data/file-access"] {
+        stock_write(&place.path(database), CREATE);
+        std::fs::set_permissions(place.path(database), Permissions::from_mode(0o600)).expect("it is changed");
+    }
+    place.run("protect URL data/ --files -- true").ok();
+    for stream in ["a.db/file-access", "file-access", "file-access/file-access"] {
+        Harm::Lose.apply(&place.path("replica/app").join(stream).join("root"));
+    }
+    place.run("db dismiss URL").ok();
+    place.run("protect URL new/ -- true").ok();
+    for database in ["new/a.db", "new/file-access"] {
+        assert_eq!((stock(&place.path(database), ROWS), mode(database)), ("1\n".to_owned(), 0o600));
+    }
 }

@@ -1,7 +1,7 @@
 //! Shows whether a database has had a commit since some moment, even after its files were deleted.
 
 use super::index::Index;
-use super::reader::Reader;
+use super::wal::Wal;
 use crate::formats::first_page::{HEADER_BYTES, change_counter, is_in_wal_mode};
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::{Access, SHARED};
@@ -18,32 +18,30 @@ pub(crate) enum Mark {
     Unknown,
 }
 
-impl Reader {
-    /// The count after the commits that have been read.
-    pub fn mark(&self) -> Mark {
-        match self.wals().next() {
+impl Mark {
+    /// The count after the commits that have been read, from `wal` or else up to `logged_counter`.
+    pub(super) fn of_read(wal: Option<&Wal>, logged_counter: Option<u32>) -> Self {
+        match wal {
             Some(wal) => match &wal.shm {
-                Some(shm) if !wal.is_private => Mark::Commits(shm.clone(), wal.index.commits),
-                _ => Mark::Unknown,
+                Some(shm) if !wal.is_private => Self::Commits(shm.clone(), wal.index.commits),
+                _ => Self::Unknown,
             },
-            None => self.logged_counter.map_or(Mark::Unknown, Mark::ChangeCounter),
+            None => logged_counter.map_or(Self::Unknown, Self::ChangeCounter),
         }
     }
 
     /// The count after every commit so far, read or not.
-    pub(super) fn current_mark(&self) -> io::Result<Mark> {
-        Ok(match self.mark() {
-            Mark::Commits(shm, _) => {
+    pub(super) fn current(wal: Option<&Wal>, database: &dyn Handle) -> io::Result<Self> {
+        Ok(match Self::of_read(wal, None) {
+            Self::Commits(shm, _) => {
                 let commits = Index::read(&*shm)?.commits;
-                Mark::Commits(shm, commits)
+                Self::Commits(shm, commits)
             }
-            _ if self.wals().next().is_some() => Mark::Unknown,
-            _ => Mark::ChangeCounter(change_counter(&read_header(&*self.database)?)),
+            _ if wal.is_some() => Self::Unknown,
+            _ => Self::ChangeCounter(change_counter(&read_header(database)?)),
         })
     }
-}
 
-impl Mark {
     /// Whether the database is certain to have had no further commit.
     pub fn is_last(&self, database: &dyn Handle) -> io::Result<bool> {
         // With exclusive locking, SQLite raises neither count.

@@ -412,9 +412,15 @@ impl Reader {
         Ok(matches!(self.last, Last::DatabaseWritten | Last::Other) || self.is_wal_open()?)
     }
 
+    /// The count after the commits that have been read.
+    pub fn mark(&self) -> Mark {
+        Mark::of_read(self.wals().next(), self.logged_counter)
+    }
+
     fn leave(&mut self, was_open: bool) {
         if self.mark_at_departure.is_none() {
-            self.mark_at_departure = Some(self.current_mark().unwrap_or(Mark::Unknown));
+            let mark = Mark::current(self.wals().next(), &*self.database);
+            self.mark_at_departure = Some(mark.unwrap_or(Mark::Unknown));
         }
         self.state.end(Ending::Left { was_open });
     }

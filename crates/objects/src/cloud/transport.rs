@@ -308,7 +308,10 @@ mod tests {
             stream.write_all(head.as_bytes()).await.unwrap();
             for _ in 0..count {
                 sleep(Duration::from_millis(50)).await;
-                stream.write_all(&vec![1; piece_bytes]).await.unwrap();
+                // A client that gives up hangs up. The backtrace of a panic would stall the other downloads on this thread.
+                if stream.write_all(&vec![1; piece_bytes]).await.is_err() {
+                    return;
+                }
             }
             std::future::pending::<()>().await;
         });

@@ -200,7 +200,7 @@ pub enum Bug {
     FilesSkipPin,
     /// A cut's commits are sent before its files.
     FilesSendCommitsFirst,
-    /// A deletion is recorded before the commits that precede it are replicated.
+    /// A deletion stands even if the commits that precede it are never replicated.
     FilesRemoveEarly,
     /// A deletion is recorded while an earlier file is pending.
     FilesRemoveBesidePending,

@@ -3,7 +3,7 @@
 use super::failure::failure;
 use super::holder::{self, Below};
 use super::names::stream_url;
-use super::{files, renamed, whole};
+use super::{files, last_commits, renamed, whole};
 use crate::exit::{self, Status};
 use anyhow::Result;
 use highwater_api::databases::Database;
@@ -249,6 +249,10 @@ impl Selection {
     fn choose_databases(&self, url: &str, below: &mut Below, nodes: Option<&Nodes>) -> Result<()> {
         let Self { only, files, at, .. } = self;
         below.databases.retain(|(name, _)| only.matches(name) && !files.as_ref().is_some_and(|it| it.is_deleted(name)));
+        if let Some(files) = files.as_ref().filter(|files| below.databases.iter().any(|it| files.may_return(&it.0))) {
+            let last = last_commits::read(url, nodes)?;
+            below.databases.retain(|(name, _)| !files.stays_deleted(name, &last));
+        }
         for name in renamed::old_names(url, *at, nodes)? {
             // `--only` can still ask for it by name.
             if *only != Selector::Path(PathBuf::from(&name)) && only.matches(&name) {

@@ -162,7 +162,7 @@ impl Catalog {
     pub fn change(&mut self, change: Change) {
         match change {
             Change::Put(name, entry) => {
-                // The removals of a folder's files come late, and must not be needed for a state that can exist.
+                // The removals of a folder's files may come later, and must not be needed for a state that can exist.
                 if entry.content.kind() != Kind::Directory {
                     for below in Vec::from_iter(name.below(&self.entries).map(|(name, _)| name.clone())) {
                         self.set(below, None);

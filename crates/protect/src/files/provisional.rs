@@ -1,6 +1,6 @@
 //! A cut is stored before the commits that precede it, and is *provisional* until their streams have them.
 //!
-//! Invariant 14: the program may have emptied a file because of such a commit, so no reader pairs that cut with a database
+//! Invariant 14: the program may have emptied or deleted a file because of such a commit, so no reader pairs that cut with a database
 //! that lacks it. It undoes the cut instead, which no response has confirmed.
 
 use super::catalog::{Catalog, Change, Cut};
@@ -11,7 +11,7 @@ use super::system::show_time;
 use crate::tree::names;
 use highwater_base::planted::{Bug, active};
 use highwater_sqlite::capture::{key_flag, quoted};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The commits of one database that a cut has preceded.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +63,10 @@ impl Provisional {
         let undo = self.undo.iter().map(|change| Change::Undo(Box::new(change.clone())));
         std::iter::once(Change::Provisional(self.since_ms)).chain(commits).chain(undo)
     }
+
+    fn deleted_databases(&self) -> impl Iterator<Item = &Name> {
+        self.undo.iter().filter_map(|change| if let Change::ForgetDeletion(name) = change { Some(name) } else { None })
+    }
 }
 
 impl Catalog {
@@ -80,7 +84,9 @@ impl Catalog {
                 | Change::Waits(name, _)
                 | Change::Torn(name)
                 | Change::Lost(name, _) => _ = names.insert(name),
-                Change::DeleteDatabase(name, _) => undo.push(Change::ForgetDeletion(name.clone())),
+                Change::DeleteDatabase(name, _) if !self.deleted_databases.contains_key(name) => {
+                    undo.push(Change::ForgetDeletion(name.clone()));
+                }
                 _ => {}
             }
         }
@@ -99,23 +105,43 @@ impl Catalog {
         self.provisional.iter().flat_map(|cut| &cut.commits).map(|it| &it.database).collect()
     }
 
+    /// The databases that the provisional cuts have deleted.
+    pub fn provisional_deletions(&self) -> BTreeSet<&Name> {
+        self.provisional.iter().flat_map(Provisional::deleted_databases).collect()
+    }
+
+    /// Whether a reader may have to take the deletion of this database back. Until it knows, it treats that as existing.
+    pub fn may_return(&self, database: &Name) -> bool {
+        self.deleted_databases.contains_key(database)
+            && self.provisional_deletions().contains(database)
+            && !is_taken(database, |name| self.entries.get(name))
+    }
+
     /// `None` if these databases fit the last cut.
     pub fn resolve<'a>(&'a self, last: &'a LastCommits, now_ms: u64) -> Option<Resolution> {
-        // A new database under a deleted name is in no restore yet, whatever its stream has.
-        let is_deleted = |name: &Name| self.deleted_databases.contains_key(name);
-        let is_missing = |it: &&'a Unsent| {
-            let range = it.stored..it.needed;
-            last.number(it.database.bytes()).is_some_and(|number| range.contains(&number) || is_deleted(&it.database))
-        };
+        // The databases that the `cuts` have deleted had their streams before those.
+        let (mut cuts, mut deleted_by_cuts, mut missing) = (Vec::new(), BTreeSet::new(), BTreeSet::new());
         // A cut names every commit that was unsent, so it also speaks for those before it.
-        let cuts = Vec::from_iter(
-            self.provisional.iter().rev().take_while(|cut| cut.commits.iter().any(|it| is_missing(&it))),
-        );
+        for cut in self.provisional.iter().rev() {
+            let is_missing = |Unsent { database, stored, needed }: &&Unsent| {
+                // A new database under a deleted name is in no restore yet, whatever its stream has.
+                let is_deleted = self.deleted_databases.contains_key(database) && !deleted_by_cuts.contains(database);
+                last.number(database.bytes()).is_some_and(|number| (*stored..*needed).contains(&number) || is_deleted)
+            };
+            let lacking = BTreeSet::from_iter(cut.commits.iter().filter(is_missing).map(|it| it.database.clone()));
+            if lacking.is_empty() {
+                break;
+            }
+            missing = lacking;
+            deleted_by_cuts.extend(cut.deleted_databases());
+            cuts.push(cut);
+        }
         let first = cuts.last().filter(|_| !active(Bug::FilesKeepProvisional))?;
         let undo = cuts.iter().flat_map(|cut| &cut.undo);
+        let stays_deleted = |name: &Name| self.deleted_databases.contains_key(name) && !deleted_by_cuts.contains(name);
         // A reader has chosen its databases by now, so none that a file has displaced can return.
-        let is_undone = last.later_than(first.since_ms).filter_map(Name::parse).all(|name| is_deleted(&name))
-            && !undo.clone().any(|change| matches!(change, Change::ForgetDeletion(_)));
+        let is_undone = last.later_than(first.since_ms).filter_map(Name::parse).all(|name| stays_deleted(&name))
+            && deleted_by_cuts.iter().all(|database| !is_taken(database, |name| self.entries.get(name)));
         let file = |entry: Option<&'a Entry>| entry.map(|it| &it.content).filter(|it| it.kind() != Kind::Directory);
         let files = undo.clone().filter_map(|change| match change {
             Change::Put(name, then) => (file(Some(then)) != file(self.entries.get(name))).then_some(name),
@@ -126,17 +152,51 @@ impl Catalog {
         let databases = cuts.iter().flat_map(|cut| &cut.commits).map(|it| &it.database);
         let hidden = databases
             .filter(|name| self.entries.contains_key(name) && last.number(name.bytes()) > Some(0) && !is_undone);
-        let changes = std::iter::once(Change::Confirm(0)).chain(undo.filter(|_| is_undone).cloned()).collect();
-        // The later files keep a time of their own, at which a restore can ask for them by name.
+        let mut changes = vec![Change::Confirm(0)];
+        changes.extend(if is_undone { undo.cloned().collect() } else { self.undo_only_deletions(undo) });
         let cut = Cut::at(now_ms.max(self.time_ms + 1), changes);
+        // Undone files keep a time of their own, at which a restore can ask for them by name. Deleted files that return
+        // must be in every state since the last cut.
+        let (since_ms, time_ms) = if is_undone { (first.since_ms, cut.time_ms) } else { (self.time_ms, self.time_ms) };
         Some(Resolution {
-            cut: if is_undone { Cut { since_ms: first.since_ms, ..cut } } else { cut },
+            cut: Cut { since_ms, time_ms, ..cut },
             is_undone,
-            databases: first.commits.iter().filter(is_missing).map(|it| it.database.clone()).collect(),
+            databases: missing,
             files: files.chain(hidden).cloned().collect(),
             other_ms: if is_undone { self.time_ms } else { first.since_ms },
         })
     }
+
+    /// Cuts that stay must leave no row without its file, so each path that they have deleted returns in its last version.
+    fn undo_only_deletions<'a>(&self, undo: impl Iterator<Item = &'a Change>) -> Vec<Change> {
+        let (mut returned, mut changes) = (BTreeMap::new(), Vec::new());
+        // The marks of a path follow its entry.
+        let mut last_returned = None;
+        for change in undo {
+            let is_free = |name| !is_taken(name, |it| self.entries.get(it).or(returned.get(it).copied()));
+            match change {
+                Change::Put(name, entry) if is_free(name) => {
+                    returned.insert(name, entry);
+                    last_returned = Some(name);
+                    changes.push(change.clone());
+                    changes.extend(self.pending.contains(name).then(|| Change::Pending(name.clone())));
+                }
+                Change::Put(..) | Change::Remove(_) => last_returned = None,
+                Change::Torn(name) | Change::Lost(name, _) if last_returned == Some(name) => {
+                    changes.push(change.clone())
+                }
+                Change::ForgetDeletion(name) if is_free(name) => changes.push(change.clone()),
+                _ => {}
+            }
+        }
+        changes
+    }
+}
+
+/// Whether something has this name, or a file has that of a folder above it.
+fn is_taken<'a>(name: &Name, entry: impl Fn(&Name) -> Option<&'a Entry>) -> bool {
+    entry(name).is_some()
+        || name.ancestors().any(|it| entry(&it).is_some_and(|it| it.content.kind() != Kind::Directory))
 }
 
 impl Resolution {
@@ -157,8 +217,8 @@ impl Resolution {
         } else {
             log!(
                 "warning: the last commits of {databases} were not stored in time, but other changes of that moment were. So \
-                 these paths may be ahead of it, and data that was on its way into it may be in neither: {files}. \
-                 `highwater db restore {url} earlier/ {flags}` gives the state before"
+                 these paths may be ahead of it or may have been deleted, and data that was on its way into it may be in neither: \
+                 {files}. `highwater db restore {url} earlier/ {flags}` gives the state before"
             );
         }
     }

@@ -65,7 +65,7 @@ fn is_unseen(file: &Path) -> bool {
     !has_stream(&OsFiles::default(), file) && DirectoryRecord::load(file).is_none()
 }
 
-/// Ends the captures of the databases that another machine has deleted during this start. It removes those that were
+/// Ends the captures of the databases whose deletion has become certain during this start. It removes those that were
 /// `absent` before. The others are set aside like any outdated file.
 fn drop_deleted(start: &Start<'_>, is_deleted: impl Fn(&Path) -> bool, absent: &BTreeSet<PathBuf>) -> Result<()> {
     let is_gone = |it: &mut Arc<Database>| it.name.is_in_directory() && is_deleted(&it.name.file);
@@ -253,11 +253,11 @@ impl DirectoryStart<'_> {
             self.record_losses(&losses, &mut record);
         }
         if let Some(opening) = self.files {
+            opening.follow_commits(&start.databases(), || start.catalog.last_commits(url))?;
             if !start.config.options.adopt {
                 drop_deleted(start, |file| opening.is_deleted(file) && !successors.contains(file), &absent)?;
             }
             let mut databases = start.databases();
-            opening.follow_commits(&databases, || start.catalog.last_commits(url))?;
             databases.retain(|it| it.capture.logged_commit() > 0 || !it.name.is_in_directory());
             let restored = databases.iter().filter(|it| matches!(it.capture.started(), Started::Restored(_)));
             let replaced = restored.map(|it| it.name.file.clone()).filter(|file| local.contains(file)).collect();

@@ -42,11 +42,18 @@ impl Files {
         let Self { mut stored, mut lacking, _server } = self;
         let mut members = directory::members(name, scratch, arguments)?;
         members.retain(|member| !stored.is_deleted(&file_name(member)));
+        // The commits of the others decide about those.
+        members.sort_by_key(|member| stored.may_return(&file_name(member)));
         let url = arguments.into.as_ref().map(|into| addresses::stream_url(into, arguments.url.trim_end_matches('/')));
         let copying = url.map(|url| stored.begin_copy(&url)).transpose().context("nothing was restored")?;
         let unfinished = Unfinished::begin(arguments)?;
         let (mut pages, mut commits) = (Vec::new(), LastCommits::default());
+        let mut databases = Vec::new();
         for member in &members {
+            if stored.stays_deleted(&file_name(member), &commits) {
+                continue;
+            }
+            databases.push(file_name(member));
             commits.leave_out(&file_name(member));
             match directory::restore((name, member), Some(&mut commits), scratch, arguments) {
                 Ok((page, losses)) => {
@@ -62,7 +69,6 @@ impl Files {
         }
         unfinished.finish()?;
         if let Some(root) = &arguments.to {
-            let databases = Vec::from_iter(members.iter().map(|member| file_name(member)));
             let report = stored.restore(root, Path::new(""), &Vec::from_iter(databases.iter().map(String::as_str)))?;
             print_problems(&report);
             if let count @ 1.. = report.problems.len() + report.pending.len() {

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 /// The changes of a cut.
 #[derive(Default)]
 pub(super) struct Changes {
-    /// These belong to an earlier state whose commits are stored, such as deletions. No reader undoes them.
+    /// These belong to an earlier state, as what a start has found does. No reader undoes them.
     pub settled: Vec<Change>,
     pub latest: Vec<Change>,
 }
@@ -19,7 +19,8 @@ pub(super) struct Changes {
 impl<H: Host> Cutter<H> {
     /// How many of the catalog's last cuts a reader could still undo.
     fn count_provisional(&self) -> usize {
-        self.count_provisional_without(|name| self.catalog.deleted_databases.contains_key(name))
+        let undecided = self.catalog.provisional_deletions();
+        self.count_provisional_without(|it| self.catalog.deleted_databases.contains_key(it) && !undecided.contains(it))
     }
 
     /// The same, if no cut waited for these databases once they have left.
@@ -43,9 +44,12 @@ impl<H: Host> Cutter<H> {
                 !inbox.unsent.is_empty()
             });
         }
-        // A reader could not tell a stream that was deleted later from one that has never had its first commit.
+        // A reader could not tell a stream that was deleted later from one that has never had its first commit. It also
+        // reads every deleted database that may return.
         let mut last_commits = self.catalog.provisional.back().into_iter().flat_map(|cut| &cut.commits);
-        if !self.has_unsent && last_commits.any(|it| it.stored == 0) {
+        if !self.has_unsent
+            && (last_commits.any(|it| it.stored == 0) || !self.catalog.provisional_deletions().is_empty())
+        {
             self.confirm_all();
         }
     }
@@ -63,27 +67,23 @@ impl<H: Host> Cutter<H> {
         self.provisional_total.saturating_sub(self.count_provisional() as u64)
     }
 
-    /// Whether a mark or a deletion has waited for commits that are stored by now.
+    /// Whether a mark has waited for commits that are stored by now.
     pub(super) fn has_confirmed_uploads(&self) -> bool {
         self.pending.first_awaited_cut().is_some_and(|number| number <= self.last_confirmed())
     }
 
     /// An upload counts once no reader can undo its cut. Returns the paths whose marks end for that reason.
     pub(super) fn confirm_uploads(&mut self, is_provisional: bool) -> BTreeSet<Name> {
-        let ending = std::mem::take(&mut self.pending.ending);
-        let passes = ending.into_iter().filter(|(name, _)| self.catalog.pending.contains(name)).map(|(_, pass)| pass);
-        self.pending.ended.extend(passes.min().map(|pass| (self.provisional_total + 1, pass)));
         let confirmed = if is_provisional { self.last_confirmed() } else { u64::MAX };
-        self.pending.ended.retain(|number, _| *number > confirmed);
         // A stop holds a mark of its own until its last commits are sent.
         let due = self.pending.unconfirmed.extract_if(.., |_, number| *number <= confirmed || self.is_closing);
         let mut due = BTreeSet::from_iter(due.map(|(name, _)| name));
         self.draft.marked.extend(due.iter().cloned());
-        due.retain(|name| self.is_stored(name) && self.catalog.entries.contains_key(name));
+        due.retain(|name| self.is_stored(name));
         due
     }
 
-    /// Invariant 8: while a reader may undo an upload, the verdict stays "not protected", and a new machine waits.
+    /// Invariant 8: while a reader may undo the end of an upload, the verdict stays "not protected", and a new machine waits.
     pub(super) fn hold_mark(&mut self, name: &Name, may_be_undone: bool) {
         if !self.is_stored(name) {
             self.pending.unconfirmed.remove(name);
@@ -95,7 +95,7 @@ impl<H: Host> Cutter<H> {
     /// Whether the catalog has the path as it is, with the next cut at the latest.
     fn is_stored(&self, name: &Name) -> bool {
         !self.pending.has_own_cause(name)
-            && self.known.paths().contains_key(name)
+            && !self.deletions.files.contains_key(name)
             && !self.draft.flaws.contains_key(name)
     }
 
@@ -110,15 +110,14 @@ impl<H: Host> Cutter<H> {
 
     /// Puts the changes in order, and adds what the cut waits for. Without a change, there is no cut.
     pub(super) fn tie(&mut self, Changes { mut settled, latest }: Changes, unsent: &[Unsent]) -> Vec<Change> {
-        let mut awaited = self.pending.unconfirmed.values().chain(self.pending.ended.keys());
-        let is_awaited = awaited.any(|number| *number > self.provisional_total);
+        let is_awaited = self.pending.unconfirmed.values().any(|number| *number > self.provisional_total);
         // The first commit of such a database hides a stored file, as an overwrite would.
         let hides_file = unsent.iter().any(|it| self.catalog.entries.contains_key(&it.database));
         let has_news = !latest.is_empty() || is_awaited || hides_file || self.awaits_in_vain(unsent);
         if settled.is_empty() && !has_news {
             return Vec::new();
         }
-        // A deletion does not wait for a database that has left, and must not outlast the cuts before it.
+        // A deletion that no reader undoes must not outlast the cuts before it, which may wait for a database that has left.
         let has_deletion = settled.iter().any(|it| matches!(it, Change::Remove(_) | Change::DeleteDatabase(..)));
         let count = match unsent {
             [] => 0,

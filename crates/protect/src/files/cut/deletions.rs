@@ -1,12 +1,12 @@
 //! Decides when the catalog may record a deletion.
 //!
-//! Invariant 6: a deletion comes last. A row that names the file may still be in a stream, and its contents may have
-//! moved to a file that is pending.
+//! Invariant 6: a deletion belongs to the cut that has seen it, so that no later change is stored without it. It waits only
+//! while no state is whole, as when its contents may have moved to a file that is pending.
 
 use crate::files::entry::Entry;
 use crate::files::name::Name;
 use highwater_base::planted::{Bug, active};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Deletions that follow each other within this time may be one `rm -r`.
 const RUN_GAP_MS: u64 = 60_000;
@@ -47,9 +47,8 @@ struct Run {
 /// What may be recorded now.
 #[derive(Debug, Default)]
 pub(super) struct Due {
-    pub files: Vec<Name>,
+    pub files: BTreeSet<Name>,
     pub databases: Vec<Name>,
-    pub successors: Vec<Name>,
 }
 
 fn follows_pending(seen: &Seen, oldest_pending: Option<u64>) -> bool {
@@ -61,24 +60,27 @@ impl Deletions {
         self.files.is_empty() && self.databases.is_empty() && self.successors.is_empty()
     }
 
-    /// Those that wait only for commits. No response waits for the others.
+    /// Those that wait only for commits, or for the next cut. No response waits for the others.
     pub fn awaited(&self, oldest_pending: Option<u64>) -> impl Iterator<Item = &Seen> {
         let files = self.files.values().filter(move |seen| !follows_pending(seen, oldest_pending));
         files.chain(self.databases.values()).take_while(|_| !self.is_wiped).chain(self.successors.values())
     }
 
-    pub fn take_due(&mut self, oldest_pending: Option<u64>) -> Due {
-        let replicated_pass = if active(Bug::FilesRemoveEarly) { u64::MAX } else { self.replicated_pass };
-        let take = |waiting: &mut BTreeMap<Name, Seen>, oldest_pending| {
-            let due =
-                waiting.extract_if(.., |_, seen| seen.pass < replicated_pass && !follows_pending(seen, oldest_pending));
-            Vec::from_iter(due.map(|(name, _)| name))
-        };
-        let successors = take(&mut self.successors, None);
+    /// The `unsettled` paths have gone at no known instant, and wait for the next cut.
+    pub fn take_due(&mut self, oldest_pending: Option<u64>, unsettled: &BTreeSet<Name>) -> Due {
         if self.is_wiped {
-            return Due { successors, ..Due::default() };
+            return Due::default();
         }
-        Due { files: take(&mut self.files, oldest_pending), databases: take(&mut self.databases, None), successors }
+        let is_due = |name: &Name, seen: &mut Seen| !follows_pending(seen, oldest_pending) && !unsettled.contains(name);
+        Due {
+            files: self.files.extract_if(.., is_due).map(|(name, _)| name).collect(),
+            databases: std::mem::take(&mut self.databases).into_keys().collect(),
+        }
+    }
+
+    /// The new databases that their streams have by now.
+    pub fn take_stored_successors(&mut self) -> Vec<Name> {
+        self.successors.extract_if(.., |_, seen| seen.pass < self.replicated_pass).map(|(name, _)| name).collect()
     }
 
     /// Notes that a deletion was seen. `equal_ms` precedes it.

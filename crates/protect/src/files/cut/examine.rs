@@ -330,6 +330,7 @@ impl<H: Host> Cutter<H> {
             if version.is_some() && self.catalog.has(&name) {
                 self.deletions.extend_run(self.draft.since_ms);
                 self.deletions.files.insert(name.clone(), self.draft.at);
+                self.draft.replaced.insert(name.clone());
             }
             if !self.catalog.has(&name) && !name.belongs_to(|it| self.databases.contains(it)) {
                 self.draft.vanished.insert(name.clone());

@@ -43,8 +43,10 @@ pub(crate) trait Host {
     /// Lets the replicators send these.
     fn release(&mut self, commits: &Self::Commits);
     fn is_replicated(&self, commits: &Self::Commits) -> bool;
-    /// What the streams lack of these.
+    /// What the streams lack of these, except for first uploads.
     fn unsent(&self, commits: &Self::Commits) -> Vec<Unsent>;
+    /// Whether one of these is of a database that the start has found, and whose stream has nothing yet.
+    fn awaits_first_upload(&self, commits: &Self::Commits) -> bool;
     /// A new note, if the program may have made a commit after these. The next note has its departures.
     fn note_if_later(&mut self, commits: &Self::Commits) -> Option<Note<Self::Commits>>;
     /// Where the streams of these databases end, except for those that have left.

@@ -103,7 +103,7 @@ impl<H: Host> Cutter<H> {
     ) -> Option<H::Commits> {
         // Responses wait for a complete note anyway.
         let is_outrun = note.is_complete && !active(Bug::FilesIgnoreLaterCommits);
-        // Neither version of a replaced file is known to fit the noted commits.
+        // Neither version of a replaced or deleted file is known to fit the noted commits.
         if is_outrun && !self.draft.replaced.is_empty() {
             if !is_late {
                 return None;

@@ -1,8 +1,8 @@
 //! Decides what the catalog records, and in which order. It does no I/O of its own.
 //!
-//! A *cut* is the changed paths and each database's commit at one instant. The store gets its chunks, then its entries,
-//! then its commits, and then its deletions. A reader undoes entries whose commits are missing, so every moment in between
-//! can be restored. The invariants are numbered as in `docs/internals/files.md`.
+//! A *cut* is the changed paths and each database's commit at one instant. The store gets its chunks, then its entries
+//! and deletions, and then its commits. A reader undoes a cut whose commits are missing, so every moment in between can be
+//! restored. The invariants are numbered as in `docs/internals/files.md`.
 
 mod commits;
 mod contents;
@@ -214,8 +214,9 @@ impl<H: Host> Cutter<H> {
         self.host.require_in_place()?;
         self.check_replication(note.is_complete.then_some(&needed), noted_pass);
         let unsent = self.host.unsent(&needed);
+        let are_all = note.is_complete && !self.host.awaits_first_upload(&needed);
         // No state precedes the first cut.
-        let changes = self.take_changes(if self.catalog.cuts == 0 { &[] } else { &unsent });
+        let changes = self.take_changes(if self.catalog.cuts == 0 { &[] } else { &unsent }, are_all);
         self.incomplete_since = if note.is_complete { None } else { self.incomplete_since.or(Some(first_pass)) };
         let deletions = self.deletions.awaited(self.oldest_pending()).map(|seen| seen.first_pass);
         let covered_pass = deletions.chain(self.incomplete_since).map(|pass| pass - 1).fold(stored_pass, u64::min);
@@ -223,7 +224,7 @@ impl<H: Host> Cutter<H> {
         self.host.inbox(|inbox| inbox.covered_pass = inbox.covered_pass.min(covered_pass));
 
         // Invariant 6: responses pass a deletion that waits for a pending file, so a start must not restore that path.
-        if self.pending.has_uploads() && !self.deletions.is_wiped {
+        if self.oldest_pending().is_some() && !self.deletions.is_wiped {
             let new = self.deletions.files.iter().filter(|(_, seen)| seen.first_pass == first_pass);
             self.host.record_deletions(new.map(|(name, _)| name.clone()).collect());
         }

@@ -69,12 +69,8 @@ pub(crate) struct Pending {
     pub unsettled: BTreeSet<Name>,
     /// A process can write these through a mapping, which causes no event.
     pub mapped: BTreeSet<Name>,
-    /// A provisional cut has stored these, and a reader may still undo that. Each has the number of that cut.
+    /// A provisional cut has stored or deleted these, and a reader may still undo that. Each has the number of that cut.
     pub unconfirmed: BTreeMap<Name, u64>,
-    /// The uploads that end with the next cut, each with its first pass.
-    pub ending: BTreeMap<Name, u64>,
-    /// The earliest such pass of each provisional cut, by its number. Deletions wait for those uploads too.
-    pub ended: BTreeMap<u64, u64>,
     /// During a stop this path keeps its mark, so that a new machine also waits for the last commits.
     pub held: Option<Name>,
 }
@@ -163,24 +159,12 @@ impl Pending {
         self.troubles.remove(name);
         if let Some(file) = self.files.remove(name) {
             self.waiting.remove(&(file.bytes, name.clone()));
-            self.note_end(name, file.since_pass);
         }
     }
 
-    fn note_end(&mut self, name: &Name, since_pass: Option<u64>) {
-        if let Some(pass) = since_pass {
-            self.ending.entry(name.clone()).or_insert(pass);
-        }
-    }
-
-    /// The number of the first provisional cut for which a mark or a deletion waits.
+    /// The number of the first provisional cut for which a mark waits.
     pub fn first_awaited_cut(&self) -> Option<u64> {
-        self.unconfirmed.values().chain(self.ended.keys()).min().copied()
-    }
-
-    /// Whether an upload is under way, or may still be undone.
-    pub fn has_uploads(&self) -> bool {
-        !self.files.is_empty() || self.first_awaited_cut().is_some()
+        self.unconfirmed.values().min().copied()
     }
 
     pub fn is_uploading(&self, name: &Name) -> bool {
@@ -197,8 +181,7 @@ impl Pending {
 
     /// A busy file may stay pending for good, so it holds back no deletion.
     pub fn oldest_pass(&self) -> Option<u64> {
-        let passes = self.files.values().filter(|file| !file.is_busy()).filter_map(|file| file.since_pass);
-        passes.chain(self.ended.values().copied()).min()
+        self.files.values().filter(|file| !file.is_busy()).filter_map(|file| file.since_pass).min()
     }
 
     /// Starts the uploads that are due.
@@ -245,12 +228,11 @@ impl Pending {
         if is_stored {
             file.failures = 0;
         }
-        let ended_pass = match file.changed_in_pass.take() {
+        match file.changed_in_pass.take() {
             None if is_stored => return self.remove(&job.name),
-            pass if is_stored => std::mem::replace(&mut file.since_pass, pass),
-            _ => None,
-        };
+            pass if is_stored => file.since_pass = pass,
+            _ => {}
+        }
         self.waiting.insert((file.bytes, job.name.clone()));
-        self.note_end(&job.name, ended_pass);
     }
 }

@@ -1,6 +1,7 @@
 //! Turns what a cut has gathered into changes of the catalog.
 
 use super::commits::Changes;
+use super::deletions::Due;
 use super::host::Host;
 use super::state::Cutter;
 use crate::files::catalog::{Change, Obstacle};
@@ -11,10 +12,11 @@ use highwater_base::planted::{Bug, active};
 use std::collections::BTreeSet;
 
 impl<H: Host> Cutter<H> {
-    /// The `unsent` commits may precede them.
-    pub(super) fn take_changes(&mut self, unsent: &[Unsent]) -> Vec<Change> {
+    /// The `unsent` commits may precede them. A deletion is recorded only if they are all that do, because a reader
+    /// must bring back a file that a stored row still names.
+    pub(super) fn take_changes(&mut self, unsent: &[Unsent], are_all: bool) -> Vec<Change> {
         self.draft.entries.retain(|name, entry| self.catalog.entries.get(name) != Some(entry));
-        let changes = self.gather_changes(!unsent.is_empty());
+        let changes = self.gather_changes(!unsent.is_empty(), are_all);
         let changes = self.postpone_times(changes);
         self.tie(changes, unsent)
     }
@@ -58,12 +60,16 @@ impl<H: Host> Cutter<H> {
         self.catalog.entries.get(name).is_some_and(is_same) && !self.catalog.pending.contains(name)
     }
 
-    fn gather_changes(&mut self, is_provisional: bool) -> Changes {
+    fn gather_changes(&mut self, is_provisional: bool, may_delete: bool) -> Changes {
         let (mut settled, mut changes) = (std::mem::take(&mut self.draft.other), Vec::new());
         let displaced = self.take_displaced_databases();
         let ended = self.confirm_uploads(is_provisional);
         settled.extend(ended.iter().map(|name| self.catalog.without_pending(name)));
-        let due = self.deletions.take_due(self.oldest_pending());
+        settled.extend(self.deletions.take_stored_successors().into_iter().map(Change::ForgetDeletion));
+        let oldest_pending = self.oldest_pending();
+        let due =
+            if may_delete { self.deletions.take_due(oldest_pending, &self.pending.unsettled) } else { Due::default() };
+        self.draft.marked.extend(due.files.iter().cloned());
         self.stage_folder_times(&due.files);
         let entries = std::mem::take(&mut self.draft.entries);
 
@@ -71,7 +77,7 @@ impl<H: Host> Cutter<H> {
         for name in std::mem::take(&mut self.draft.marked).into_iter().filter(|name| !name.is_root()) {
             let was_marked = self.catalog.pending.contains(&name) && !ended.contains(&name);
             self.hold_mark(&name, was_marked && is_provisional);
-            let is_marked = was_marked && !entries.contains_key(&name);
+            let is_marked = was_marked && !entries.contains_key(&name) && !due.files.contains(&name);
             let obstacle = self.pending.obstacle(&name);
             let recorded = if is_marked { self.catalog.obstacle(&name) } else { Obstacle::Upload };
             if self.pending.needs_mark(&name) && obstacle != recorded {
@@ -80,35 +86,27 @@ impl<H: Host> Cutter<H> {
             match (self.pending.needs_mark(&name), is_marked) {
                 (true, false) if !active(Bug::FilesHidePending) => marks.push(Change::Pending(name)),
                 // The mark of a deleted file goes with its entry, because a row may name it until then.
-                (false, true)
-                    if !self.deletions.files.contains_key(&name) && due.files.binary_search(&name).is_err() =>
-                {
+                (false, true) if !self.deletions.files.contains_key(&name) => {
                     changes.push(self.catalog.without_pending(&name));
                 }
                 _ => {}
             }
         }
-        changes.extend(entries.into_iter().map(|(name, entry)| Change::Put(name, entry)));
+        let deletions = if active(Bug::FilesRemoveEarly) { &mut settled } else { &mut changes };
         for name in due.files {
             if let Some(entry) = self.catalog.entries.get(&name) {
                 let large_since = self.deletions.remember(name.clone(), Some(entry.clone()));
                 self.undo_time_ms = self.undo_time_ms.or(large_since);
             }
-            // The removal would end its mark.
-            if self.pending.needs_mark(&name) {
-                marks.push(Change::Pending(name.clone()));
-            }
-            settled.push(Change::Remove(name));
+            deletions.push(Change::Remove(name));
         }
+        for name in due.databases.into_iter().chain(displaced).filter(|_| !active(Bug::FilesKeepDatabases)) {
+            self.deletions.remember(name.clone(), None);
+            deletions.push(Change::DeleteDatabase(name, self.host.latest_ms()));
+        }
+        changes.extend(entries.into_iter().map(|(name, entry)| Change::Put(name, entry)));
         changes.extend(marks);
         changes.extend(std::mem::take(&mut self.draft.flaws).into_values().flatten());
-        for (names, changes) in [(due.databases, &mut settled), (displaced, &mut changes)] {
-            for name in names.into_iter().filter(|_| !active(Bug::FilesKeepDatabases)) {
-                self.deletions.remember(name.clone(), None);
-                changes.push(Change::DeleteDatabase(name, self.host.latest_ms()));
-            }
-        }
-        settled.extend(due.successors.into_iter().map(Change::ForgetDeletion));
         Changes { settled, latest: changes }
     }
 
@@ -118,7 +116,7 @@ impl<H: Host> Cutter<H> {
     }
 
     /// A folder's time changes with its entries, and no event says so.
-    fn stage_folder_times(&mut self, removed: &[Name]) {
+    fn stage_folder_times(&mut self, removed: &BTreeSet<Name>) {
         for folder in BTreeSet::from_iter(self.draft.entries.keys().chain(removed).filter_map(Name::parent)) {
             let stat = self.host.stat(&folder).ok().flatten().filter(|stat| stat.kind == Kind::Directory);
             let Some(stat) = stat.filter(|_| self.known.is_directory(&folder)) else { continue };

@@ -68,7 +68,7 @@ pub(super) struct Draft<P> {
     pub has_missed: bool,
     /// The paths that were found gone since the last note, and that were never stored.
     pub vanished: BTreeSet<Name>,
-    /// The files that were read since the last note, and no longer begin with their stored contents.
+    /// The paths that were examined since the last note, and are gone or no longer begin with their stored contents.
     pub replaced: BTreeSet<Name>,
     /// How long it has waited for files that are empty, and for those that grow.
     pub emptied_ms: u64,

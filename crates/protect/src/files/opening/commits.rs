@@ -4,11 +4,25 @@ use super::Opening;
 use crate::error::Result;
 use crate::files::last_commits::LastCommits;
 use crate::files::local::plan::Origin;
+use crate::files::name::Name;
 use crate::files::system::now_ms;
 use crate::member::Database;
+use std::path::Path;
 use std::sync::Arc;
 
 impl Opening {
+    /// Whether the disk has every commit that the last run has made.
+    fn is_intact(&self) -> bool {
+        matches!(self.origin, Origin::First | Origin::Own | Origin::Adopted)
+    }
+
+    /// Whether the deletion of this database may still be undone. The start restores it, and drops it if that is not so.
+    pub(super) fn may_return(&self, file: &Path) -> bool {
+        let name =
+            Name::within(&self.barrier.disk.root, file).filter(|_| !self.has_followed_commits && !self.is_intact());
+        self.replay.as_ref().zip(name).is_some_and(|(replay, name)| replay.catalog.may_return(&name))
+    }
+
     /// Follows the claims of the `databases`, after which no stream gets a commit of the last run. `read_streams` is
     /// called only if one is missing.
     pub fn follow_commits(
@@ -16,7 +30,8 @@ impl Opening {
         databases: &[Arc<Database>],
         read_streams: impl FnOnce() -> Result<Option<LastCommits>>,
     ) -> Result<()> {
-        let is_intact = matches!(self.origin, Origin::First | Origin::Own | Origin::Adopted);
+        self.has_followed_commits = true;
+        let is_intact = self.is_intact();
         let Some(replay) = self.replay.as_mut().filter(|_| !is_intact) else { return Ok(()) };
         let members = || databases.iter().filter(|it| it.name.is_in_directory());
         let mut excluded = replay.catalog.awaited_databases();

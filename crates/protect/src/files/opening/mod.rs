@@ -57,6 +57,8 @@ pub(crate) struct Opening {
     sets_commits_aside: bool,
     /// The disk lacks commits that its own last files may have followed.
     has_undone_cuts: bool,
+    /// It is known which of the last cuts count.
+    has_followed_commits: bool,
     /// The download of a new directory, until it has run.
     ahead: Option<Plan>,
     /// The catalog is only what could be read of it.
@@ -99,6 +101,7 @@ impl Opening {
             downloaded: BTreeSet::new(),
             sets_commits_aside: false,
             has_undone_cuts: false,
+            has_followed_commits: false,
             ahead: None,
             is_damaged: false,
             outlasts_damage: false,
@@ -278,7 +281,7 @@ impl Opening {
         let is_current = |name: &&Name| self.origin_of(name) != Origin::Outdated || self.options.adopt;
         let current = BTreeSet::from_iter(self.names(local).iter().filter(is_current).map(|name| disk.path(name)));
         let successors = &deleted & &current;
-        all.retain(|file| !deleted.contains(file) || successors.contains(file));
+        all.retain(|file| !deleted.contains(file) || successors.contains(file) || self.may_return(file));
         if !self.origin.keeps_unsent_commits() && self.has_run() && !self.options.adopt {
             // If another machine has changed no file and neither has this one, its rows and files still belong together.
             let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
@@ -370,7 +373,7 @@ impl Opening {
 
     pub fn is_deleted(&self, file: &Path) -> bool {
         let Some(name) = Name::within(&self.barrier.disk.root, file) else { return false };
-        self.barrier.deleted_databases.locked().contains(&name)
+        (self.barrier.deleted_databases.locked().contains(&name) && !self.may_return(file))
             || self.reconciled.changes.iter().any(|it| matches!(it, Change::DeleteDatabase(other, _) if *other == name))
     }
 

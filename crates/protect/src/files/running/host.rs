@@ -135,6 +135,10 @@ impl Host for OsHost {
         known.filter(|it| it.stored < it.needed).chain(doubtful.iter().cloned().map(Unsent::unknown)).collect()
     }
 
+    fn awaits_first_upload(&self, commits: &Self::Commits) -> bool {
+        commits.logged.iter().any(|(database, commit)| *commit > 0 && is_first_upload(database))
+    }
+
     fn note_if_later(&mut self, commits: &Self::Commits) -> Option<Note<Self::Commits>> {
         let mut later = self.note();
         self.departed = std::mem::take(&mut later.departed);

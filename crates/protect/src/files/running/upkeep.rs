@@ -168,7 +168,8 @@ pub(super) fn expire_database(cutter: &mut Cutter<OsHost>) {
     let cutoff_ms = earliest_ms(&host.writer).saturating_sub(window);
     let is_member = |name| host.members.all().iter().any(|it| it.name.file == host.shared.barrier.disk.path(name));
     let mut deleted = cutter.catalog.deleted_databases.iter();
-    let Some((name, _)) = deleted.find(|(name, deleted_ms)| **deleted_ms < cutoff_ms && !is_member(name)) else {
+    let is_unused = |name| !is_member(name) && !cutter.catalog.may_return(name);
+    let Some((name, _)) = deleted.find(|(name, deleted_ms)| **deleted_ms < cutoff_ms && is_unused(name)) else {
         return;
     };
     // A failure is tried again later.

@@ -59,7 +59,9 @@ impl Copying {
             );
         }
         let changes = last.catalog.changes().filter_map(|change| match change {
-            Change::DeleteDatabase(..) | Change::WholeAt(_) | Change::WholeEntry(..) => None,
+            // Only the stream of one that could still return has been copied.
+            Change::DeleteDatabase(name, _) if !last.undecided_databases.contains(&name) => None,
+            Change::WholeAt(_) | Change::WholeEntry(..) => None,
             // The copies of the databases number their commits afresh.
             Change::Provisional(_) | Change::Awaits(_) | Change::Undo(_) => None,
             Change::Lost(name, loss) => Some(Change::Lost(name, Loss { whole_ms: None, ..loss })),

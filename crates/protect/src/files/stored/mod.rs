@@ -55,6 +55,8 @@ pub struct Stored {
     offset: Option<u64>,
     /// The folders of a restore's target that keep their attributes.
     kept_folders: BTreeSet<Name>,
+    /// The deleted databases that could still return when the catalog was read.
+    undecided_databases: BTreeSet<Name>,
 }
 
 /// What a catalog holds.
@@ -121,7 +123,8 @@ fn parse_all(names: &[&str]) -> BTreeSet<Name> {
 
 impl Stored {
     fn new(store: Store, options: &Options, catalog: Catalog, offset: Option<u64>) -> Self {
-        Self { store, options: options.clone(), catalog, offset, kept_folders: BTreeSet::new() }
+        let undecided_databases = catalog.provisional_deletions().into_iter().cloned().collect();
+        Self { store, options: options.clone(), catalog, offset, kept_folders: BTreeSet::new(), undecided_databases }
     }
 
     /// The latest state. `None` if the URL has no stream.
@@ -179,10 +182,11 @@ impl Stored {
         Ok(past.map(|past| (Self { store, ..self.with_catalog(past.catalog) }, past.time_ms)))
     }
 
-    /// Whether the database with this relative path was deleted.
+    /// Whether the database with this relative path was deleted, whatever commits the others have.
     #[must_use]
     pub fn is_deleted(&self, database: &str) -> bool {
         Name::parse(database.as_bytes()).is_some_and(|name| self.catalog.deleted_databases.contains_key(&name))
+            && !self.may_return(database)
     }
 
     /// Whether nothing was ever recorded.

@@ -93,6 +93,8 @@ pub(super) fn request(worker: usize, number: u64, choice: u64) -> Vec<Step> {
         (4, 0) => vec![Step::SetReadable(name("key"), false), Step::SetReadable(name("key"), true)],
         (4, _) => vec![
             Step::CreateDatabase(tenant.clone()),
+            Step::AddRow(tenant.clone()),
+            Step::DeleteRow(tenant.clone()),
             Step::DeleteDatabase(tenant.clone()),
             Step::Respond(Promise::DatabaseDeleted(tenant)),
         ],

@@ -273,6 +273,7 @@ impl World {
             }
             Step::DeleteDatabase(file) => {
                 self.databases.remove(&file);
+                self.history.delete_database(file.clone());
                 self.departed.push(file);
                 self.inbox.events.has_new_members = true;
             }

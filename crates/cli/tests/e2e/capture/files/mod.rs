@@ -14,6 +14,7 @@ mod older_disks;
 mod patterns;
 mod pending;
 mod provisional;
+mod provisional_deletions;
 mod restore_targets;
 mod roots;
 mod running;

@@ -18,7 +18,7 @@ const BEFORE: (&str, &str) = ("1", "2");
 const AFTER: (&str, &str) = ("1,2", "none");
 
 /// The file `inbox` has a confirmed line, and the commits of `app.db` no longer reach the store.
-fn confirm_a_line(kind: Kind) -> (Place, Gated) {
+pub(super) fn confirm_a_line(kind: Kind) -> (Place, Gated) {
     let place = Place::new(kind);
     write(&place, "data/inbox", "");
     stock_write(&place.path("data/other.db"), CREATE);
@@ -49,7 +49,7 @@ fn await_size(place: &Place, name: &str, bytes: usize) {
     });
 }
 
-fn kill(place: &Place, gated: Gated) {
+pub(super) fn kill(place: &Place, gated: Gated) {
     drop(gated);
     place.link.refuses_commits.store(false, SeqCst);
 }

@@ -167,6 +167,10 @@ impl Host for World {
         Vec::from_iter((stored < needed).then(|| Unsent { database: name(DATABASE), stored, needed }))
     }
 
+    fn awaits_first_upload(&self, _: &usize) -> bool {
+        false
+    }
+
     fn note_if_later(&mut self, commit: &usize) -> Option<Note<usize>> {
         self.note_in_pause();
         self.advance();

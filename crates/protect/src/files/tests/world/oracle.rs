@@ -1,7 +1,7 @@
 //! The promise of `--files`.
 //!
 //! While the verdict is "protected", a restore gives a state that the directory had, with every confirmed write.
-//! Otherwise the same holds for the last whole state. Only logs may lag, and a deletion that no response has confirmed.
+//! Otherwise the same holds for the last whole state. Only logs may lag.
 
 use super::{Violation, World};
 use crate::files::catalog::Catalog;
@@ -18,13 +18,28 @@ pub(super) enum State {
     Missing,
     Folder,
     File(Vec<u8>),
+    DeletedDatabase,
 }
+
+type States = Vec<(usize, State)>;
 
 /// Every state of each path, with the step that led to it.
 #[derive(Default)]
 pub(super) struct History {
     steps: usize,
-    paths: BTreeMap<Name, Vec<(usize, State)>>,
+    paths: BTreeMap<Name, States>,
+    deleted_databases: BTreeMap<Name, States>,
+}
+
+impl History {
+    fn all(&self) -> impl Iterator<Item = (&Name, &States)> {
+        self.paths.iter().chain(&self.deleted_databases)
+    }
+
+    pub fn delete_database(&mut self, database: Name) {
+        self.steps += 1;
+        self.deleted_databases.insert(database, vec![(self.steps, State::DeletedDatabase)]);
+    }
 }
 
 impl World {
@@ -73,15 +88,21 @@ impl World {
         self.require(self.stored_tree().iter().all(existed), Violation::TornFile);
         let has_whole_state = |catalog: &Catalog| {
             let whole = catalog.last_whole_state().unwrap_or_else(|| catalog.clone());
-            whole.pending.is_empty() && whole.torn.is_empty() && self.has_existed(&whole)
+            whole.pending.is_empty() && whole.torn.is_empty() && self.has_existed(&whole, &self.history.paths)
         };
-        self.require(has_whole_state(&self.stored) && has_whole_state(&self.readable()), Violation::NeverExisted);
+        let (readable, is_announced) = self.readable();
+        let holds = has_whole_state(&self.stored)
+            && (is_announced || has_whole_state(&readable))
+            && (is_announced || !readable.pending.is_empty() || self.has_existed(&readable, self.history.all()));
+        self.require(holds, Violation::NeverExisted);
     }
 
-    fn has_existed(&self, catalog: &Catalog) -> bool {
+    fn has_existed<'a>(&self, catalog: &Catalog, paths: impl IntoIterator<Item = (&'a Name, &'a States)>) -> bool {
         let mut is_possible = vec![true; self.history.steps + 1];
-        for (path, states) in &self.history.paths {
+        for (path, states) in paths {
             let stored = self.restore(catalog, path);
+            // A database that was never deleted has no mark, whether it exists already or not.
+            let stored = if catalog.deleted_databases.contains_key(path) { State::DeletedDatabase } else { stored };
             if stored != State::Missing {
                 is_possible[..states[0].0].fill(false);
             }
@@ -97,8 +118,7 @@ impl World {
 
     fn may_stand_for(&self, path: &Name, stored: &State, local: &State) -> bool {
         match (self.lag(path), stored, local) {
-            // A deletion must follow the commits before it, and those follow their files.
-            (_, _, State::Missing) | (Lag::Everything, State::File(_), _) => true,
+            (Lag::Everything, State::File(_), State::File(_)) => true,
             (Lag::AppendedText, State::File(stored), State::File(local))
                 if !stored.is_empty() && !local.contains(&0) =>
             {
@@ -108,15 +128,16 @@ impl World {
         }
     }
 
-    /// The files that a reader pairs with the stream's last commit.
-    fn readable(&self) -> Cow<'_, Catalog> {
+    /// The files that a reader pairs with the stream's last commit, and whether it says that they may not fit.
+    fn readable(&self) -> (Cow<'_, Catalog>, bool) {
         let mut last = LastCommits::default();
         last.add(DATABASE, self.sent as u64, Some(self.commits[self.sent].time_ms));
-        let mut catalog = Cow::Borrowed(&self.stored);
-        if let Some(resolution) = self.stored.resolve(&last, self.now_ms) {
-            catalog.to_mut().apply(&resolution.cut);
-        }
-        catalog
+        let Some(resolution) = self.stored.resolve(&last, self.now_ms) else {
+            return (Cow::Borrowed(&self.stored), false);
+        };
+        let mut catalog = self.stored.clone();
+        catalog.apply(&resolution.cut);
+        (Cow::Owned(catalog), !resolution.is_undone)
     }
 
     /// Restores the store as it is.
@@ -125,10 +146,11 @@ impl World {
         if self.is_wiping {
             return;
         }
-        let (stored, commit) = (self.readable(), &self.commits[self.sent]);
+        let (stored, commit) = (self.readable().0, &self.commits[self.sent]);
         let (whole, is_whole) = (stored.last_whole_state(), stored.pending.is_empty());
-        let has_files =
-            commit.files.iter().all(|it| self.version(&stored, it).is_some() || stored.pending.contains(it));
+        let is_database = |name: &Name| name.bytes().ends_with(b".db") && !stored.deleted_databases.contains_key(name);
+        let has_file = |name| self.version(&stored, name).is_some() || stored.pending.contains(name);
+        let has_files = commit.files.iter().all(|name| has_file(name) || is_database(name));
         let has_pack = stored.entries.keys().any(|it| it.bytes().starts_with(b"pack-"));
         let cursor = self.version(&stored, &name(CURSOR)).unwrap_or(0);
         let mut checks = vec![

@@ -11,7 +11,13 @@ use highwater_sqlite::restore;
 
 /// The caller has fenced their writer, so that they get no further commit.
 pub(super) fn read(url: &str, nodes: Option<&Nodes>) -> Result<LastCommits> {
+    read_wanted(url, nodes, |_| true)
+}
+
+/// Where the wanted databases end at this moment.
+pub(super) fn read_wanted(url: &str, nodes: Option<&Nodes>, is_wanted: impl Fn(&str) -> bool) -> Result<LastCommits> {
     let mut databases = list::below(url, nodes.cloned())?.databases;
+    databases.retain(|(name, _)| is_wanted(name));
     holder::of(url, nodes).describe(&mut databases);
     let mut commits = LastCommits::default();
     for (name, database) in &databases {

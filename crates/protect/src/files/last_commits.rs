@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+const UNKNOWN_MS: u64 = u64::MAX;
+
 /// Where the databases of a directory end. One that was never added has no commit.
 #[derive(Debug, Clone, Default)]
 pub struct LastCommits {
@@ -18,7 +20,7 @@ struct Commit {
 impl LastCommits {
     /// `database` is a relative path. Without a time, its commit counts as later than every file.
     pub fn add(&mut self, database: &str, number: u64, time_ms: Option<u64>) {
-        let time_ms = if number == 0 { 0 } else { time_ms.unwrap_or(u64::MAX) };
+        let time_ms = if number == 0 { 0 } else { time_ms.unwrap_or(UNKNOWN_MS) };
         self.databases.insert(database.into(), Some(Commit { number, time_ms }));
     }
 
@@ -31,6 +33,14 @@ impl LastCommits {
     #[must_use]
     pub fn latest_ms(&self) -> u64 {
         self.databases.values().flatten().map(|last| last.time_ms).max().unwrap_or(0)
+    }
+
+    /// The databases that may lack a commit from before the latest of these, because their `streams` have gone on.
+    pub(super) fn behind_the_latest<'a>(&'a self, streams: &'a Self) -> impl Iterator<Item = &'a [u8]> {
+        let dated = self.databases.iter().filter_map(|(name, last)| Some((last.as_ref()?.time_ms, name)));
+        let latest = dated.max().filter(|(time_ms, _)| *time_ms != UNKNOWN_MS).map(|(_, name)| name);
+        let others = streams.databases.keys().filter(move |name| Some(*name) != latest).map(Vec::as_slice);
+        others.filter(|name| self.number(name).is_some_and(|number| streams.number(name) != Some(number)))
     }
 
     /// The databases that have a commit after this time.

@@ -6,7 +6,7 @@ use crate::db::failure::failure;
 use crate::db::names::stream_url;
 use crate::db::selection::{Only, Selection, existed};
 use crate::db::subject::url_of;
-use crate::db::{captured, files, holder, times};
+use crate::db::{captured, files, holder, last_commits, times};
 use crate::exit::{self, Status};
 use crate::output;
 use anyhow::Result;
@@ -99,7 +99,7 @@ pub(super) fn restore(
         members.create_root()?;
     }
     if let Some(stored) = &mut stored {
-        fit_files(url, stored, commits, |name| only.matches(name) && !lost.contains(name))?;
+        fit_files(url, nodes, stored, commits, |name| only.matches(name) && !lost.contains(name))?;
     }
     let mut others = Vec::new();
     if was_in_use && wanted.is_everything() {
@@ -184,11 +184,19 @@ pub(super) fn restore(
 }
 
 /// Chooses the files that belong to the restored `commits`, beside which their writer may have been running.
-fn fit_files(url: &str, stored: &mut Stored, mut commits: LastCommits, is_wanted: impl Fn(&str) -> bool) -> Result<()> {
-    if stored.add_files_up_to(commits.latest_ms()).map_err(failure)? {
+fn fit_files(
+    url: &str,
+    nodes: Option<&Nodes>,
+    stored: &mut Stored,
+    mut commits: LastCommits,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Result<()> {
+    // A failure costs only the deletions of these moments, and the warning names that.
+    let read_streams = || last_commits::read_wanted(url, nodes, &is_wanted).ok();
+    if !stored.catch_up(&commits, read_streams).map_err(failure)? {
         eprintln!(
-            "highwater: warning: {url} was written during this restore, so the result can have files that the program \
-             has deleted or renamed meanwhile. For the state of one moment, restore with --at '1s ago'"
+            "highwater: warning: {url} was written during this restore, so its databases can be of different moments, and \
+             files that the program has deleted or renamed meanwhile are kept. For the state of one moment, restore with --at '1s ago'"
         );
     }
     for name in stored.awaited_databases().iter().filter(|name| !is_wanted(name)) {

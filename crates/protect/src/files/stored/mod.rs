@@ -3,6 +3,7 @@
 mod commits;
 mod copying;
 mod existing_folders;
+mod later_cuts;
 mod listing;
 mod restoring;
 mod retention;

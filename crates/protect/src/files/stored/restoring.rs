@@ -2,7 +2,6 @@
 
 use super::{Report, Selector, Stored, parse_all};
 use crate::error::Error;
-use crate::files::catalog::Change;
 use crate::files::entry::Kind;
 use crate::files::local::disk::Disk;
 use crate::files::local::install::{Install, UNFINISHED_FOLDER_MODE};
@@ -31,24 +30,9 @@ impl Stored {
         self.restore_selected(root, &only, databases)
     }
 
-    /// Adds the files that restored commits up to this time can name, because their writer may be running. Those commits
-    /// can also name files that it has deleted since, so these stay. Returns whether any did.
-    pub fn add_files_up_to(&mut self, commit_ms: u64) -> Result<bool, Error> {
-        let Some(mut later) = self.offset.take().map(|offset| self.store.cuts_from(offset)) else { return Ok(false) };
-        let mut has_deleted_paths = false;
-        // A commit can have the same millisecond as a change that precedes it.
-        while let Some(mut cut) = later.next_cut()?.filter(|cut| cut.since_ms <= commit_ms) {
-            has_deleted_paths |= cut.changes.extract_if(.., |change| matches!(change, Change::Remove(_))).count() > 0;
-            // The streams have those commits by now, but a database that was restored before may not.
-            cut.changes.retain(|change| !matches!(change, Change::Confirm(_)));
-            self.catalog.apply(&cut);
-        }
-        Ok(has_deleted_paths)
-    }
-
     /// Like [`Self::restore`], for any selection.
     pub fn restore_selected(mut self, root: &Path, only: &Selector, databases: &[&str]) -> Result<Report, Error> {
-        self.add_files_up_to(u64::MAX)?;
+        self.add_later_files()?;
         let (disk, databases) = (Disk { root: root.to_owned(), ..Disk::default() }, parse_all(databases));
         let is_wanted = |name: &Name| {
             only.matches(name.path()) && !name.ancestors().any(|it| it.belongs_to(|it| databases.contains(it)))

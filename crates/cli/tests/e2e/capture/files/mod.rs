@@ -7,6 +7,7 @@ mod damage;
 mod disks;
 mod excluded_later;
 mod interruptions;
+mod live_restores;
 mod logs;
 mod messages;
 mod mistakes;

@@ -220,24 +220,3 @@ fn a_restore_names_what_its_target_has_of_another_state() {
     place.run("protect URL data/ -- rm data/gone.db data/media/gone").ok();
     place.run("db restore URL copy/").fails(0, &["no part of the restored state", ": gone.db, media/gone\n"]);
 }
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_restore_beside_the_writer_has_a_renamed_file_once() {
-    let place = Place::new(Kind::S3);
-    write(&place, "data/jobs/0", "job");
-    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
-    let gated = place.gated("URL data/");
-    confirm(&gated);
-    // Several renames then fall between the restore's reads.
-    place.link.listing_delay_ms.store(20, std::sync::atomic::Ordering::SeqCst);
-    std::thread::scope(|scope| {
-        let restore = scope.spawn(|| place.run("db restore URL copy/").ok());
-        for number in (0..60).take_while(|_| !restore.is_finished()) {
-            let name = |number: u32| place.path(&format!("data/jobs/{number}"));
-            fs::rename(name(number), name(number + 1)).unwrap();
-            confirm(&gated);
-        }
-    });
-    assert_eq!(place.path("copy/jobs").read_dir().unwrap().count(), 1);
-}

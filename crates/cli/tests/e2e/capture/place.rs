@@ -36,6 +36,8 @@ pub struct Link {
     pub holds_uploads: AtomicBool,
     /// Each write to the stream of `app.db` loses its connection.
     pub refuses_commits: AtomicBool,
+    /// How many of those writes have passed.
+    pub commit_writes: AtomicU64,
     /// The first request that begins so sets the flag, and waits until this is `None`.
     pub held_request: Mutex<Option<(&'static str, bool)>>,
     /// This many of the next responses become the 404 of a proxy that has no server.
@@ -65,6 +67,7 @@ impl Link {
             if is_commit && link.refuses_commits.load(SeqCst) {
                 return Verdict::Close;
             }
+            link.commit_writes.fetch_add(is_commit.into(), SeqCst);
             let held = || link.held_request.lock().expect("no panic");
             let is_first =
                 |(start, has_come): &mut (&str, bool)| target.starts_with(*start) && !std::mem::replace(has_come, true);

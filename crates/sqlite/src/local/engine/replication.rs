@@ -69,15 +69,10 @@ impl Engine {
         self.with_index(self.confirmed_end(), |index| index.record_end(lsn))
     }
 
-    /// The last commit that may be sent, if a later one is held back.
-    pub(crate) fn held_after(&self) -> Option<u64> {
-        let logged = self.last_lsn();
-        Some(self.sendable_lsn()).filter(|sendable| *sendable < logged)
-    }
-
     /// Whether commits are pending, and none of them may be sent.
     pub(crate) fn is_held_back(&self) -> bool {
-        self.held_after().is_some_and(|lsn| lsn <= self.meta().acknowledged_lsn)
+        let (logged, sendable) = (self.last_lsn(), self.sendable_lsn());
+        sendable < logged && sendable <= self.meta().acknowledged_lsn
     }
 
     /// The last commit that may be sent. It never falls.

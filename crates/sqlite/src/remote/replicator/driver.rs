@@ -90,7 +90,7 @@ struct DriverState {
     staging: Staging,
     pending_actions: VecDeque<Action>,
     /// The machine sees the log up to here.
-    limit: LogPosition,
+    limit: Limit,
     /// The last `synced()` call given to the machine.
     requested: u64,
     /// A caller requested a claim, whether or not commits are pending.
@@ -115,19 +115,35 @@ impl DriverState {
     }
 }
 
-struct LogPrefix<'a>(&'a Engine, LogPosition);
+/// The two ends of the log at one moment.
+///
+/// A ceiling that was raised later could lie beyond `confirmed`. A batch would then end between two ceilings, and give the
+/// stream only a part of the commits that belong to the stored files.
+#[derive(Clone, Copy, Default)]
+struct Limit {
+    confirmed: LogPosition,
+    sendable: LogPosition,
+}
+
+impl Limit {
+    /// `ceiling` is the last commit that may be sent, as read before this call.
+    fn read(engine: &Engine, ceiling: u64) -> Self {
+        let confirmed = engine.confirmed_end();
+        // A commit that has left the log was sent.
+        let held = (ceiling < engine.last_lsn()).then(|| engine.record_end(ceiling).unwrap_or_default());
+        Self { confirmed, sendable: held.map_or(confirmed, |end| end.min(confirmed)) }
+    }
+}
+
+struct LogPrefix<'a>(&'a Engine, Limit);
 
 impl LogView for LogPrefix<'_> {
     fn confirmed_end(&self) -> LogPosition {
-        self.1
+        self.1.confirmed
     }
 
     fn sendable_end(&self) -> LogPosition {
-        match self.0.held_after() {
-            // A commit that has left the log was sent.
-            Some(lsn) => self.0.record_end(lsn).map_or(LogPosition(0), |end| end.min(self.1)),
-            None => self.1,
-        }
+        self.1.sendable
     }
 
     fn record_start(&self, position: LogPosition) -> Option<LogPosition> {
@@ -167,7 +183,7 @@ impl Driver {
             performer,
             staging: Staging::default(),
             pending_actions: VecDeque::new(),
-            limit: LogPosition(0),
+            limit: Limit::default(),
             requested: 0,
             claim_requested: false,
             steps: None,
@@ -281,7 +297,7 @@ impl Driver {
             return core.local_retry_at;
         }
         if core.pending_actions.is_empty() {
-            core.limit = self.engine.confirmed_end();
+            core.limit = Limit::read(&self.engine, self.engine.sendable_lsn());
             let request = self.next_request(core);
             if let Some((id, target_lsn)) = request {
                 self.step(core, Event::Synced { id, target_lsn });
@@ -409,9 +425,10 @@ impl Driver {
             return None;
         }
         core.requested = requested;
-        core.limit = progress.confirmed_end;
+        let ceiling = self.engine.sendable_lsn();
+        core.limit = Limit::read(&self.engine, ceiling);
         // A waiter for a commit that is held back would repeat its round trip without a pause.
-        Some((WaiterId(requested), target_lsn.min(self.engine.sendable_lsn())))
+        Some((WaiterId(requested), target_lsn.min(ceiling)))
     }
 
     fn step(&self, core: &mut DriverState, event: Event) {

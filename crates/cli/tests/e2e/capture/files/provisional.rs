@@ -3,7 +3,7 @@
 use super::busy::await_protection;
 use super::damage::slots;
 use super::disks::reboot;
-use super::{read, write};
+use super::{noise, read, write};
 use crate::capture::directories::confirm;
 use crate::capture::gate::{Gated, assert_silent, line, respond};
 use crate::capture::place::{Kind, Place};
@@ -264,4 +264,37 @@ fn a_file_that_a_new_database_has_displaced_is_named() {
     let restore = place.run("db restore URL copy/");
     place.follow(restore.fails(0, &["warning", "app.db", "inbox"]), "earlier/").ok();
     assert_state(&place, "earlier", BEFORE);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn the_commits_of_one_cut_are_stored_together() {
+    let (place, gated) = confirm_a_line(Kind::Server);
+    let status = || place.run("db status data/app.db --json").json();
+    let commit = |row: u64| {
+        let logged = || status()["commits"]["logged"].as_u64();
+        let before = logged();
+        stock_write(&place.path("data/app.db"), &insert(row));
+        wait_for("the commit", || logged().filter(|logged| Some(*logged) > before));
+    };
+    commit(2);
+    wait_for("its request", || status()["replication"]["attempts"].as_u64().filter(|attempts| *attempts > 0));
+    // The cut of this file keeps the next commit back, while the request for the one before it is repeated.
+    place.link.holds_uploads.store(true, SeqCst);
+    write(&place, "data/upload", noise(1, 1 << 20));
+    commit(3);
+    let held = || place.link.held_request.lock().expect("no panic");
+    *held() = Some(("POST /v1/stream/apps/app/app.db ", false));
+    place.link.refuses_commits.store(false, SeqCst);
+    wait_for("the request", || held().filter(|(_, has_come)| *has_come));
+    commit(4);
+    write(&place, "data/inbox", "none");
+    place.link.holds_uploads.store(false, SeqCst);
+    await_size(&place, "inbox", "none".len());
+
+    let writes_before = place.link.commit_writes.load(SeqCst);
+    *held() = None;
+    confirm(&gated);
+    assert_eq!(place.restored("URL/app.db"), "1,2,3,4");
+    assert_eq!(place.link.commit_writes.load(SeqCst) - writes_before, 1);
 }

@@ -4,7 +4,7 @@
 //! that lacks it. It undoes the cut instead, which no response has confirmed.
 
 use super::catalog::{Catalog, Change, Cut};
-use super::entry::{Entry, Kind};
+use super::entry::{Content, Entry, Kind};
 use super::last_commits::LastCommits;
 use super::name::Name;
 use super::system::show_time;
@@ -142,7 +142,9 @@ impl Catalog {
         // A reader has chosen its databases by now, so none that a file has displaced can return.
         let is_undone = last.later_than(first.since_ms).filter_map(Name::parse).all(|name| stays_deleted(&name))
             && deleted_by_cuts.iter().all(|database| !is_taken(database, |name| self.entries.get(name)));
-        let file = |entry: Option<&'a Entry>| entry.map(|it| &it.content).filter(|it| it.kind() != Kind::Directory);
+        // A state that may never have existed is reported even if only folders differ.
+        let is_named = |content: &&Content| content.kind() != Kind::Directory || !is_undone;
+        let file = |entry: Option<&'a Entry>| entry.map(|it| &it.content).filter(is_named);
         let files = undo.clone().filter_map(|change| match change {
             Change::Put(name, then) => (file(Some(then)) != file(self.entries.get(name))).then_some(name),
             Change::Remove(name) => file(self.entries.get(name)).map(|_| name),

@@ -85,6 +85,21 @@ fn a_deleted_file_returns_even_if_its_cut_cannot_be_undone() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_folder_under_two_names_is_reported() {
+    let (place, gated) = confirm_a_line(Kind::S3);
+    fs::create_dir(place.path("data/old")).unwrap();
+    confirm(&gated);
+    stock_write(&place.path("data/app.db"), &insert(2));
+    fs::rename(place.path("data/old"), place.path("data/new")).unwrap();
+    wait_for("the cut", || listed(&place, "URL").contains("new").then_some(()));
+    stock_write(&place.path("data/other.db"), &insert(2));
+    wait_for("the commit", || (place.restored("URL/other.db") == "1,2").then_some(()));
+    kill(&place, gated);
+    place.run("db restore URL restored/").fails(0, &["warning", "new", "old"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_deleted_database_returns_without_the_commit_before() {
     for (kind, starts_first) in [(Kind::S3, true), (Kind::S3, false), (Kind::Server, false)] {
         let (place, gated) = commit_and_delete_a_database(kind);

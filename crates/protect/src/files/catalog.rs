@@ -241,10 +241,11 @@ impl Catalog {
         Some(past)
     }
 
-    /// The time of the last state before the pending paths. After a loss, that state is kept for one more window.
+    /// The time of the last state before the lost and the pending paths. After a loss, that state is kept for one more window.
     pub fn whole_time_ms(&self, now_ms: u64) -> Option<u64> {
         let losses = self.lost.values().filter(|loss| self.is_in_window(loss.found_ms, now_ms));
-        self.whole.as_ref().map(|whole| whole.time_ms).or_else(|| losses.filter_map(|loss| loss.whole_ms).max())
+        // Every state since the oldest loss lacks that path.
+        losses.filter_map(|loss| loss.whole_ms).min().or(self.whole.as_ref().map(|whole| whole.time_ms))
     }
 
     /// Identifies the run and its current spell of pending files, so that a stale request stops no program.

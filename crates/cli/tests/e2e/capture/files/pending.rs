@@ -67,6 +67,30 @@ fn a_lost_upload_is_reported_with_the_way_back_until_it_is_dismissed() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn after_a_second_lost_upload_the_way_back_still_leads_before_the_first() {
+    let place = Place::new(Kind::Server);
+    let gated = start(&place);
+    let whole = tree(&place.path("data"));
+    place.link.stalls_uploads.store(true, SeqCst);
+    compact(&place, &gated);
+    drop(gated);
+
+    let gated = place.gated("URL new/ --files --files-wait 100kB");
+    confirm(&gated);
+    write(&place, "new/second", noise(2, 1 << 20));
+    confirm(&gated);
+    drop(gated);
+    place.link.stalls_uploads.store(false, SeqCst);
+
+    for command in ["db restore URL copy/", "protect URL third/ -- true"] {
+        place.follow(&place.run(command).stderr, "restore").ok();
+        assert_eq!(tree(&place.path("whole")), whole, "{command}");
+        fs::remove_dir_all(place.path("whole")).unwrap();
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_deploy_waits_for_the_upload_of_the_old_machine() {
     let place = Place::new(Kind::Server);
     let gated = start(&place);

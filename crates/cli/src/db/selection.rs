@@ -229,6 +229,7 @@ impl Selection {
                     past => {
                         if let Some((past, time_ms)) = past.map_err(failure)? {
                             whole::warn_if_earlier(Millis(time_ms), time);
+                            whole::warn_if_ambiguous(&past);
                             self.files = Some(past);
                             self.at = Some(Millis(time_ms));
                         }

@@ -7,6 +7,7 @@ use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded};
+use highwater_protect::files::Stored;
 use highwater_protect::record::{self, FILES};
 use highwater_sqlite::capture::{DirectoryStream, WriterRecord, key_flag, quoted};
 use std::collections::BTreeSet;
@@ -67,6 +68,16 @@ pub(super) fn warn_if_earlier(used: Millis, wanted: Millis) {
              they belong to the rows. One database's own URL restores its later commits",
             times::show(Some(used)).unwrap_or_default(),
             wanted.0 - used.0
+        );
+    }
+}
+
+/// Warns if one time may not select one moment of the files and the databases.
+pub(super) fn warn_if_ambiguous(past: &Stored) {
+    if past.is_ambiguous() {
+        eprintln!(
+            "highwater: warning: the program's clock was wrong around that time, so the files and the databases may be of \
+             different moments. `highwater db history` lists the versions of each, and --commit selects a database's"
         );
     }
 }

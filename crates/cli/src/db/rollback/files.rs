@@ -29,6 +29,7 @@ impl Files {
             return Ok(None);
         };
         whole::warn_if_earlier(Millis(time_ms), at);
+        whole::warn_if_ambiguous(&past);
         current
             .check_way_back(&past)
             .map_err(failure)
@@ -47,6 +48,11 @@ impl Files {
             eprintln!(
                 "highwater: warning: the contents that {name} had at that time are not stored, so it gets another version, \
                  or none"
+            );
+        }
+        if !past.pending.is_empty() {
+            eprintln!(
+                "highwater: warning: paths that the program had deleted or renamed during that upload may come back"
             );
         }
         if let Some(time) = times::show(past.whole_time_ms.map(Millis)) {

@@ -1,8 +1,8 @@
-//! Reads the catalog as it is now, or as it was.
+//! Reads the catalog from its stream.
 
 use super::compression;
 use crate::error::{Error, Result};
-use crate::files::catalog::{Catalog, Change, Cut};
+use crate::files::catalog::{Catalog, Cut};
 use crate::files::entry::{Chunk, hash};
 use crate::files::format::{Frame, Image, Manifest};
 use bytes::{Buf as _, Bytes};
@@ -11,7 +11,7 @@ use highwater_base::{Digest, Incarnation, Lock as _, Offset};
 use highwater_client::code::{Code, Coded as _};
 use highwater_client::snapshot::{ChunkId, Snapshots};
 use highwater_client::{From as ReadFrom, Read};
-use highwater_sqlite::capture::{CatalogStream, Condition, Options, key_flag, quoted};
+use highwater_sqlite::capture::{CatalogStream, Condition, Options};
 use std::collections::HashSet;
 use std::fmt::Display;
 use std::sync::{Arc, Mutex};
@@ -46,20 +46,6 @@ pub(crate) struct Damage {
 
 pub(crate) fn is_damage(error: &Error) -> bool {
     matches!(error.kind(), Code::Damaged | Code::Retained)
-}
-
-/// The catalog at a time.
-pub(crate) struct Past {
-    pub catalog: Catalog,
-    /// The databases must be restored to this time. A later commit may name a file of the next cut.
-    pub time_ms: u64,
-}
-
-impl Past {
-    /// The catalog's last whole state, if that has this time.
-    pub fn whole_state_of(catalog: &Catalog, time_ms: u64) -> Option<Self> {
-        catalog.last_whole_state().filter(|whole| whole.time_ms == time_ms).map(|catalog| Self { catalog, time_ms })
-    }
 }
 
 impl Store {
@@ -241,47 +227,7 @@ impl Store {
         Ok(replay)
     }
 
-    /// `None` if the directory's files were not protected yet.
-    pub fn load_at(&self, time_ms: u64) -> Result<Option<Past>> {
-        self.with_manifest(|Manifest { oldest, latest, .. }| {
-            if time_ms < oldest.time_ms {
-                if let Some(past) = Past::whole_state_of(&self.replay(oldest)?.catalog, time_ms) {
-                    return Ok(Some(past));
-                }
-                let text = format!(
-                    "{} no longer has the files of that time; `highwater db history {}{}` shows what it has",
-                    self.url(),
-                    quoted(self.url()),
-                    key_flag(self.url())
-                );
-                return Err(Error::Capture(Condition::coded(Code::Retained, text)));
-            }
-            let mut replay = self.replay(if latest.time_ms <= time_ms { latest } else { oldest })?;
-            let mut equal_until_ms = time_ms;
-            loop {
-                let cut = match replay.next_cut() {
-                    Ok(Some(cut)) => cut,
-                    Ok(None) => break,
-                    // The state at a cut's own time needs nothing that follows.
-                    Err(error) if is_damage(&error) && replay.catalog.time_ms == time_ms => break,
-                    Err(error) => return Err(error),
-                };
-                if cut.time_ms > time_ms {
-                    equal_until_ms = cut.since_ms.min(time_ms);
-                    if let Some(decision) = replay.find_confirmation(cut)? {
-                        // A cut that undoes others says that the directory has never had them.
-                        equal_until_ms = equal_until_ms.min(decision.since_ms);
-                        replay.catalog.provisional.clear();
-                    }
-                    break;
-                }
-                replay.apply(&cut);
-            }
-            Ok((replay.catalog.cuts > 0).then_some(Past { catalog: replay.catalog, time_ms: equal_until_ms }))
-        })
-    }
-
-    fn with_manifest<T>(&self, read: impl Fn(&Manifest) -> Result<T>) -> Result<T> {
+    pub(super) fn with_manifest<T>(&self, read: impl Fn(&Manifest) -> Result<T>) -> Result<T> {
         let mut manifest = self.manifest()?;
         for _ in 1..LOADS_MAX {
             let error = match read(&manifest) {
@@ -348,19 +294,6 @@ impl Replay {
         self.catalog.apply(cut);
         self.changed_until = self.decoded;
         self.offset = self.decoded;
-    }
-
-    /// The cut from `next` on after which none of this catalog's is provisional. It applies none of them.
-    fn find_confirmation(&mut self, next: Cut) -> Result<Option<Cut>> {
-        let (mut next, mut later) = (Some(next), 0);
-        while let Some(cut) = next.filter(|_| !self.catalog.provisional.is_empty()) {
-            if cut.changes.iter().any(|change| matches!(change, Change::Confirm(left) if *left <= later)) {
-                return Ok(Some(cut));
-            }
-            later += u32::from(cut.is_provisional());
-            next = self.next_cut().or_else(|error| if is_damage(&error) { Ok(None) } else { Err(error) })?;
-        }
-        Ok(None)
     }
 
     /// Has [`Self::next_cut`] read again before it reports the end, because the stream may have grown since the last read.

@@ -26,7 +26,8 @@ use crate::files::local::index::Index;
 use crate::files::local::plan::Finding;
 use crate::files::losses;
 use crate::files::name::Name;
-use crate::files::store::reader::{Past, Store, is_damage};
+use crate::files::store::past::Past;
+use crate::files::store::reader::{Store, is_damage};
 use crate::files::store::transfer;
 use crate::files::survey::Survey;
 use crate::files::system::now_ms;
@@ -58,6 +59,7 @@ pub struct Stored {
     kept_folders: BTreeSet<Name>,
     /// The deleted databases that could still return when the catalog was read.
     undecided_databases: BTreeSet<Name>,
+    is_ambiguous: bool,
 }
 
 /// What a catalog holds.
@@ -125,7 +127,15 @@ fn parse_all(names: &[&str]) -> BTreeSet<Name> {
 impl Stored {
     fn new(store: Store, options: &Options, catalog: Catalog, offset: Option<u64>) -> Self {
         let undecided_databases = catalog.provisional_deletions().into_iter().cloned().collect();
-        Self { store, options: options.clone(), catalog, offset, kept_folders: BTreeSet::new(), undecided_databases }
+        Self {
+            store,
+            options: options.clone(),
+            catalog,
+            offset,
+            kept_folders: BTreeSet::new(),
+            undecided_databases,
+            is_ambiguous: false,
+        }
     }
 
     /// The latest state. `None` if the URL has no stream.
@@ -168,9 +178,8 @@ impl Stored {
 
     /// Like [`Self::at`], but inside a rollback it also has the paths that this had brought back by then.
     pub fn with_returned_at(&self, time_ms: u64) -> Result<Option<(Self, u64)>, Error> {
-        let whole = Past::whole_state_of(&self.catalog, time_ms);
-        if let Some(Past { catalog, time_ms }) = whole {
-            return Ok(Some((self.with_catalog(catalog), time_ms)));
+        if let Some(whole) = self.store.whole_state_at(&self.catalog, time_ms) {
+            return Ok(Some(self.with_past(self.store.clone(), whole)));
         }
         // Damage after that time does not touch it.
         let store = Store { skips_damage: false, damage: Default::default(), ..self.store.clone() };
@@ -180,7 +189,17 @@ impl Stored {
             }
             past => past?,
         };
-        Ok(past.map(|past| (Self { store, ..self.with_catalog(past.catalog) }, past.time_ms)))
+        Ok(past.map(|past| self.with_past(store, past)))
+    }
+
+    fn with_past(&self, store: Store, Past { catalog, time_ms, is_ambiguous }: Past) -> (Self, u64) {
+        (Self { store, is_ambiguous, ..self.with_catalog(catalog) }, time_ms)
+    }
+
+    /// Whether the writer's clock was wrong around the time of this earlier state, so that its databases may not fit it.
+    #[must_use]
+    pub fn is_ambiguous(&self) -> bool {
+        self.is_ambiguous
     }
 
     /// Whether the database with this relative path was deleted, whatever commits the others have.

@@ -1,6 +1,7 @@
 //! `protect --files`.
 
 mod busy;
+mod clocks;
 mod commands;
 mod costs;
 mod damage;

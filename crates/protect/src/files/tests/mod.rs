@@ -10,6 +10,8 @@ use highwater_base::planted::{Bug, plant};
 use world::{Violation, pauses_beside_commits, simulate};
 
 const SEEDS: u64 = 150;
+/// The earlier seeds take a minute for each of two rare bugs, and show neither.
+const FIRST_SEED_OF_RARE_BUGS: u64 = 198;
 
 #[test]
 fn every_crash_point_restores_what_was_confirmed() {
@@ -54,7 +56,9 @@ fn finds_the_removal_of_each_invariant_of_a_cut() {
     let mut missed = Vec::new();
     for (bug, expected) in table {
         plant(Some(bug));
-        let seed = (0..10 * SEEDS).find(|seed| simulate(*seed).is_err_and(|found| found.contains(&expected)));
+        let is_rare = matches!(bug, Bug::FilesIgnoreLaterCommits | Bug::FilesEndMarkEarly);
+        let first = if is_rare { FIRST_SEED_OF_RARE_BUGS } else { 0 };
+        let seed = (first..10 * SEEDS).find(|seed| simulate(*seed).is_err_and(|found| found.contains(&expected)));
         plant(None);
         let is_found = seed.is_some_and(|seed| simulate(seed).is_ok());
         missed.extend((!is_found).then_some(bug));

@@ -17,6 +17,13 @@ pub(super) struct Changes {
 }
 
 impl<H: Host> Cutter<H> {
+    /// Has the first cut cover the time from this unsent commit on. A killed run leaves such commits, which keep their
+    /// times and may depend on the files that only this cut stores.
+    pub fn begin_before(&mut self, commit_ms: u64) {
+        let since_ms = commit_ms.saturating_sub(1).max(self.catalog.time_ms);
+        self.host.inbox(|inbox| inbox.equal_ms = inbox.equal_ms.min(since_ms));
+    }
+
     /// How many of the catalog's last cuts a reader could still undo.
     fn count_provisional(&self) -> usize {
         let undecided = self.catalog.provisional_deletions();

@@ -136,8 +136,12 @@ fn new_cutter(mut opening: Opening, shared: Arc<Shared>, members: Arc<dyn Member
     // The first cut records them as if they had just left, unless other databases have taken their names.
     let deleted = shared.barrier.deleted_in_outage.get().into_iter().flatten();
     let departed = deleted.filter(|name| !catalog.deleted_databases.contains_key(name)).cloned().collect();
+    let first_unsent_ms = members.all().iter().filter_map(|it| it.capture.first_unsent_ms()).min();
     let host = OsHost { shared, members, writer, reader, config: config.clone(), departed };
     let mut cutter = Cutter::new(host, catalog, reconciled.known, config.wait_bytes.unwrap_or(u64::MAX));
+    if let Some(time_ms) = first_unsent_ms {
+        cutter.begin_before(time_ms);
+    }
     // A damaged catalog may lack the folder that has replaced a file.
     if !is_damaged {
         cutter.excluded_databases = reconciled.excluded_databases;

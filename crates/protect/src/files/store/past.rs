@@ -100,13 +100,12 @@ impl Replay {
         Ok((self.catalog.cuts > 0).then_some(Past { catalog: self.catalog, time_ms: equal_until_ms, is_ambiguous }))
     }
 
-    /// Until when the directory had this catalog. Drops its provisional cuts if one from `next` on decides about them.
+    /// Until when the directory had this catalog. Its last cuts stay provisional even if their commits were stored in the
+    /// end, because those may have later times.
     fn equal_until(&mut self, next: Cut) -> Result<u64> {
         let since_ms = next.since_ms;
-        let Some(decision) = self.find_confirmation(next)? else { return Ok(since_ms) };
-        self.catalog.provisional.clear();
         // A cut that undoes others says that the directory has never had them.
-        Ok(since_ms.min(decision.since_ms))
+        Ok(self.find_confirmation(next)?.map_or(since_ms, |decision| since_ms.min(decision.since_ms)))
     }
 
     /// The cut from `next` on after which none of this catalog's is provisional. It applies none of them.

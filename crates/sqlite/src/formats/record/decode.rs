@@ -236,7 +236,7 @@ impl Decoder {
         bytes.copy_from_slice(&self.buffer);
         self.header = Header::decode(&bytes)?;
         self.has_ranges = bytes[4..6] == VERSION_RANGES.to_le_bytes();
-        self.time = Some(Millis(field_u64(&bytes, 36))).filter(|time| time.0 != 0);
+        self.time = Header::time_of(&bytes);
         self.checksum = crc32c::crc32c(&bytes[..HEADER_BYTES - CHECKSUM_BYTES]);
         self.length = HEADER_BYTES as u64;
         self.pages_left = self.header.page_count;

@@ -114,6 +114,11 @@ impl Header {
         bytes
     }
 
+    /// The commit time in the bytes of a valid header, if it has one.
+    pub(crate) fn time_of(bytes: &[u8; HEADER_BYTES]) -> Option<Millis> {
+        Some(Millis(u64_at(bytes, 36))).filter(|time| time.0 != 0)
+    }
+
     /// Reads a header.
     /// # Errors
     /// `Magic`, `HeaderChecksum`, `Version` or `Field`. The checksum is verified before the version.

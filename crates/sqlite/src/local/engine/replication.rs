@@ -4,6 +4,8 @@
 //! flight, and the log position that the stream has acknowledged.
 
 use super::{Acknowledgement, Binding, ClaimWon, Engine, InFlightBatch, LogPosition, Progress};
+use crate::formats::record::{HEADER_BYTES, Header};
+use highwater_base::Millis;
 use std::io;
 
 /// `meta` is synced each time this much of the log has been sent. That limits what must be read back after a power loss.
@@ -67,6 +69,14 @@ impl Engine {
     #[must_use]
     pub fn record_end(&self, lsn: u64) -> Option<LogPosition> {
         self.with_index(self.confirmed_end(), |index| index.record_end(lsn))
+    }
+
+    /// The time of the first commit that the stream lacks. `None` if there is none, or its record cannot be read.
+    pub(crate) fn first_unsent_time(&self) -> Option<Millis> {
+        let (start, mut bytes) = (self.record_start(self.progress().acknowledged)?, Vec::new());
+        self.read_log(start, HEADER_BYTES, &mut bytes).ok()?;
+        let bytes = bytes.first_chunk()?;
+        Header::decode(bytes).ok().and_then(|_| Header::time_of(bytes))
     }
 
     /// Whether commits are pending, and none of them may be sent.

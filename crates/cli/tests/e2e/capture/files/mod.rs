@@ -6,6 +6,7 @@ mod commands;
 mod costs;
 mod damage;
 mod disks;
+mod earlier_times;
 mod excluded_later;
 mod interruptions;
 mod live_restores;

@@ -50,6 +50,12 @@ impl Capture {
         self.shared.mirror.get().map_or(0, |mirror| mirror.engine.meta().acknowledged_lsn)
     }
 
+    /// When the first commit that the stream lacks was logged, which may have been in an earlier run.
+    #[must_use]
+    pub fn first_unsent_ms(&self) -> Option<u64> {
+        Some(self.shared.mirror.get()?.engine.first_unsent_time()?.0)
+    }
+
     /// Sends the commits up to this one, although later files may not be stored.
     pub fn release(&self, commit: u64) {
         let Some(Mirror { engine, replication, .. }) = self.shared.mirror.get() else { return };

@@ -24,7 +24,7 @@ fn restore_around(written: &[&str]) -> (Place, ProcessOutput) {
     let output = std::thread::scope(|scope| {
         let restore = scope.spawn(|| place.run("db restore URL copy/"));
         wait_for("the request", || held().filter(|(_, has_come)| *has_come));
-        fs::rename(place.path("data/inbox"), place.path("data/done")).unwrap();
+        fs::rename(place.path("data/inbox"), place.path("data/done")).expect("it is renamed");
         for name in written {
             let file = place.path(&format!("data/{name}"));
             stock_write(&file, &if file.exists() { insert(2) } else { CREATE.to_owned() });

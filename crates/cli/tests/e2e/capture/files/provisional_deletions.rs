@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::SeqCst;
 fn commit_and_rename(kind: Kind) -> (Place, Gated) {
     let (place, gated) = confirm_a_line(kind);
     stock_write(&place.path("data/app.db"), &insert(2));
-    fs::rename(place.path("data/inbox"), place.path("data/done")).unwrap();
+    fs::rename(place.path("data/inbox"), place.path("data/done")).expect("it is renamed");
     let paths = wait_for("the cut", || Some(listed(&place, "URL")).filter(|paths| paths.contains("done")));
     assert!(!paths.contains("inbox"), "{paths}");
     (place, gated)
@@ -25,7 +25,7 @@ fn commit_and_rename(kind: Kind) -> (Place, Gated) {
 fn commit_and_delete_a_database(kind: Kind) -> (Place, Gated) {
     let (place, gated) = confirm_a_line(kind);
     stock_write(&place.path("data/app.db"), &insert(2));
-    fs::remove_file(place.path("data/other.db")).unwrap();
+    fs::remove_file(place.path("data/other.db")).expect("it is deleted");
     wait_for("the cut", || {
         let history = place.run("db history URL --only other.db --json").json();
         history.to_string().contains(r#""bytes":null"#).then_some(())

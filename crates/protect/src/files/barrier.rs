@@ -120,7 +120,7 @@ impl Barrier {
     fn add_events(&self, watcher: &mut Watcher, inbox: &mut Inbox) {
         let mut closed = BTreeSet::new();
         let mut last_writes = BTreeMap::new();
-        let mut touched = Vec::new();
+        let (mut touched, mut databases) = (Vec::new(), Vec::new());
         let on_move = |old: &Path, new: &Path| self.move_warnings.check(&self.disk, old, new);
         let on_write = |path: &Path, writing| {
             if writing == Writing::Ended {
@@ -142,6 +142,8 @@ impl Barrier {
                         }
                         let touch = if closed.contains(&path) { Touch::Closed } else { Touch::Changed };
                         touched.push((name, touch));
+                    } else if inbox.is_database(&name) {
+                        databases.push(name);
                     }
                 }
             }
@@ -155,8 +157,11 @@ impl Barrier {
             inbox.events.has_new_members = true;
         } else {
             // Invariant 10: the files of a lost mount would look deleted.
-            let names = touched.iter().map(|(name, _)| name.clone());
-            self.recent_deletions.locked().follow(&self.disk, names, inbox.next_pass());
+            let mut recent = self.recent_deletions.locked();
+            // A database counts as deleted only once it has left, but as back with its first event.
+            databases.retain(|name| recent.has(name));
+            let names = touched.iter().map(|(name, _)| name.clone()).chain(databases);
+            recent.follow(&self.disk, names, inbox.next_pass());
         }
         self.silent_writes.locked().note_events(&self.disk, &touched);
         for (name, touch) in touched {
@@ -181,12 +186,15 @@ impl Barrier {
         Ok(())
     }
 
-    /// Adds databases that have left their names to the journal.
+    /// Records the databases that have left their names, for the start after a kill or a crash.
     pub fn note_departures(&self, files: &[PathBuf]) {
         self.events(|inbox| {
-            let mut journal = self.journal.locked();
             for name in files.iter().filter_map(|file| Name::within(&self.disk.root, file)) {
-                journal.note_database(&name, inbox.next_pass());
+                self.journal.locked().note_database(&name, inbox.next_pass());
+                // Invariant 10: the databases of a lost mount would look deleted.
+                if self.mounts.locked().find_change(&self.disk).is_none() {
+                    self.recent_deletions.locked().follow_database(&self.disk, name, inbox.next_pass());
+                }
             }
         });
     }

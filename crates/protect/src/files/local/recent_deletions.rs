@@ -51,6 +51,19 @@ impl RecentDeletions {
         }
     }
 
+    /// Records that this database has left its name.
+    pub fn follow_database(&mut self, disk: &Disk, name: Name, pass: u64) {
+        if let Some(journal) = &mut self.0 {
+            journal.note_database(&name, pass);
+        }
+        self.follow(disk, std::iter::once(name), pass);
+    }
+
+    /// Whether a line says that this path is gone.
+    pub fn has(&self, name: &Name) -> bool {
+        self.0.as_ref().is_some_and(|journal| journal.has(name))
+    }
+
     /// Forgets the deletions once the store has all of them.
     pub fn forget(&mut self, root: &Path, is_stored: impl Fn(u64) -> bool) {
         if self.0.as_mut().is_some_and(|journal| journal.forget(is_stored)) {

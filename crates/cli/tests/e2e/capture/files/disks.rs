@@ -345,3 +345,25 @@ fn a_kill_brings_back_no_file_that_the_program_has_just_deleted_or_renamed() {
         ["read", "read/mail", "returned", "vanished"].map(std::path::PathBuf::from)
     );
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_kill_brings_back_no_database_that_the_program_has_just_deleted() {
+    let mut place = Place::new(Kind::Server);
+    write(&place, "data/page", "");
+    stock_write(&place.path("data/tenant.db"), CREATE);
+    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    fs::remove_file(place.path("data/tenant.db")).unwrap();
+    let is_recorded = |lines: String| lines.contains(&serde_json::to_string(b"tenant.db").unwrap());
+    wait_for("the deletion", || read(&place, "data/.highwater/just-deleted").is_some_and(is_recorded).then_some(()));
+    drop(gated);
+
+    let gated = place.gated("URL data/ --timeout-s 2");
+    place.set_down(false);
+    confirm(&gated);
+    place.run("db restore URL copy/").ok();
+    assert!(place.path("copy/app.db").exists() && !place.path("copy/tenant.db").exists());
+}

@@ -354,6 +354,10 @@ impl FileGuard for Barrier {
         })
     }
 
+    fn knows_deletions(&self) -> bool {
+        self.writer.get().is_some()
+    }
+
     fn is_taken_over(&self) -> io::Result<bool> {
         self.writer.get().ok_or(io::ErrorKind::NotConnected)?.is_taken_over().map_err(io::Error::other)
     }

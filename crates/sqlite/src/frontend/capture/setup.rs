@@ -108,6 +108,11 @@ pub trait FileGuard: std::fmt::Debug + Send + Sync {
     /// Whether the stream of this file holds a database that was deleted.
     fn was_deleted(&self, file: &std::path::Path) -> bool;
 
+    /// Whether [`Self::was_deleted`] has its final answers. After a start in an outage, it gets them when that ends.
+    fn knows_deletions(&self) -> bool {
+        true
+    }
+
     /// How long the files' history is kept, if that is known.
     fn retention(&self) -> Option<super::Retention> {
         None

@@ -55,6 +55,8 @@ impl Worker {
         if self.context.root().is_some() && self.context.has_mirror()? != (self.own_mirror != OwnMirror::None) {
             return Err(OwnMirror::displaced(&self.context).into());
         }
+        // This comes first, because the outage can end at any moment of an attempt.
+        let may_have_predecessor = self.context.file_guard().is_some_and(|guard| !guard.knows_deletions());
         if let Some(predecessor) = self.context.predecessor() {
             // Why an earlier attempt has failed stays in the status.
             let condition = self.saved_condition.as_ref().map(|condition| condition.message.clone());
@@ -73,9 +75,12 @@ impl Worker {
             if uploaded.as_ref().map_or_else(|error| error.kind() == Code::NotADatabase, |has_commit| !has_commit) {
                 source.note_emptied();
             }
-            if uploaded.as_ref().is_err_and(|error| error.kind() == Code::NotEmpty)
-                && self.find_renamed_predecessor()?
-            {
+            let is_stream_taken = uploaded.as_ref().is_err_and(|error| error.kind() == Code::NotEmpty);
+            if is_stream_taken && may_have_predecessor {
+                let text = "is not replicated until it is known whether the stored database of that name was deleted";
+                return Err(self.context.error(Code::Unreachable, text));
+            }
+            if is_stream_taken && self.find_renamed_predecessor()? {
                 return self.make_mirror(is_awaited);
             }
             // A bind can fail after it has made the mirror.

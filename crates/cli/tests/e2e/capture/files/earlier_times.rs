@@ -24,7 +24,7 @@ fn start() -> (Place, Gated) {
     (place, gated)
 }
 
-fn now() -> String {
+pub(super) fn now() -> String {
     rfc3339::format(highwater_disk::SystemClock::new().wall())
 }
 

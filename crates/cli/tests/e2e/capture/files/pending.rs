@@ -1,5 +1,6 @@
 //! What a pending file costs when its machine is lost or replaced.
 
+use super::earlier_times::now;
 use super::{noise, read, tree, write};
 use crate::capture::directories::confirm;
 use crate::capture::gate::Gated;
@@ -87,6 +88,26 @@ fn after_a_second_lost_upload_the_way_back_still_leads_before_the_first() {
         assert_eq!(tree(&place.path("whole")), whole, "{command}");
         fs::remove_dir_all(place.path("whole")).unwrap();
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn a_rollback_into_an_upload_warns_of_the_deletions_that_waited_for_it() {
+    let place = Place::new(Kind::Server);
+    let gated = start(&place);
+    place.link.stalls_uploads.store(true, SeqCst);
+    compact(&place, &gated);
+    fs::remove_file(place.path("data/manifest")).unwrap();
+    confirm(&gated);
+    let time = now();
+    drop(gated);
+    place.link.stalls_uploads.store(false, SeqCst);
+    place.run("protect URL data/ -- true").ok();
+
+    let rollback = place.run(&format!("db rollback URL --at {time} --yes"));
+    rollback.fails(0, &["deleted or renamed during that upload may come back", "the last whole state"]);
+    place.run("protect URL new/ -- true").ok();
+    assert!(place.path("new/manifest").exists() && place.path("new/merged").exists());
 }
 
 #[test]

@@ -203,6 +203,9 @@ impl DirectoryStart<'_> {
             self.prepare_takeover()?;
         }
         if !is_listed {
+            if let Some(opening) = self.files {
+                opening.leave_out_deleted(&mut files, &local);
+            }
             self.join_later(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)).collect());
         }
         displaced.extend(self.resolve_clashes(&mut files)?);

@@ -40,6 +40,8 @@ pub struct Link {
     pub commit_writes: AtomicU64,
     /// The first request that begins so sets the flag, and waits until this is `None`.
     pub held_request: Mutex<Option<(&'static str, bool)>>,
+    /// Each request that begins so loses its connection.
+    pub refused_request: Mutex<Option<&'static str>>,
     /// This many of the next responses become the 404 of a proxy that has no server.
     pub unrouted: AtomicU64,
     pub listing_delay_ms: AtomicU64,
@@ -64,7 +66,8 @@ impl Link {
             }
             let target = String::from_utf8_lossy(bytes.split(|byte| *byte == b'\r').next().unwrap_or_default());
             let is_commit = (target.starts_with("PUT ") || target.starts_with("POST ")) && target.contains("/app.db");
-            if is_commit && link.refuses_commits.load(SeqCst) {
+            let is_refused = link.refused_request.lock().expect("no panic").is_some_and(|it| target.starts_with(it));
+            if is_refused || (is_commit && link.refuses_commits.load(SeqCst)) {
                 return Verdict::Close;
             }
             link.commit_writes.fetch_add(is_commit.into(), SeqCst);

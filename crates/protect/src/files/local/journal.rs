@@ -6,7 +6,7 @@
 use crate::files::catalog::{Change, Cut};
 use crate::files::name::Name;
 use crate::tree::classify::CAPTURE_SUFFIX;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Further paths are not followed, so a start restores them.
 const PATHS_MAX: usize = 100_000;
@@ -24,7 +24,7 @@ pub(crate) struct Journal {
 }
 
 /// The line break comes first, so that a line which a crash has cut short spoils no later one.
-fn line(is_deleted: bool, name: &Name) -> String {
+pub(super) fn line(is_deleted: bool, name: &Name) -> String {
     format!("\n{}", serde_json::json!([is_deleted, name.bytes()]))
 }
 
@@ -49,6 +49,10 @@ impl Journal {
 
     pub fn is_empty(&self) -> bool {
         self.deleted.is_empty()
+    }
+
+    pub fn into_names(self) -> BTreeSet<Name> {
+        self.deleted.into_keys().collect()
     }
 
     /// Whether the path, or a folder above it, was seen to go.

@@ -1,9 +1,10 @@
 //! The directory on this machine.
 //!
 //! `disk` reads it, `install` restores into it, and `plan` decides what a start does with each path. `folder`,
-//! `added_patterns`, `index` and `journal` are what Highwater keeps there.
+//! `added_patterns`, `index`, `journal` and the two lists of deletions are what Highwater keeps there.
 
 pub(crate) mod added_patterns;
+pub(super) mod deleted_databases;
 pub(crate) mod descriptors;
 pub(crate) mod disk;
 pub(crate) mod folder;

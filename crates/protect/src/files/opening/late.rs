@@ -3,13 +3,16 @@
 use super::Opening;
 use crate::error::{Error, Result};
 use crate::files::entry::Kind;
+use crate::files::local::deleted_databases;
 use crate::files::local::disk::Scan;
 use crate::files::local::plan::Origin;
 use crate::files::name::Name;
 use crate::files::store::reader::Replay;
 use crate::files::system::show_time;
 use highwater_base::Lock as _;
+use highwater_sqlite::capture::UnusedFolder;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 impl Opening {
     /// A torn file would otherwise be served, and then replace its confirmed version.
@@ -27,6 +30,33 @@ impl Opening {
         Err(Error::Unavailable(format!(
             "unavailable: {root} {why}, so its files must be compared with {url}, which does not respond"
         )))
+    }
+
+    /// Removes from `all` the databases that the program has deleted or renamed, and whose capture folders are left.
+    /// `local` are those that are here.
+    pub fn leave_out_deleted(&self, all: &mut BTreeSet<PathBuf>, local: &BTreeSet<PathBuf>) {
+        // Invariant 10: deleting the last database too is an accident.
+        if local.is_empty() {
+            return;
+        }
+        let disk = &self.barrier.disk;
+        let is_gone = |name: &Name| matches!(disk.stat(name), Ok(None));
+        let stored = BTreeSet::from_iter(deleted_databases::load(&disk.root).into_iter().filter(is_gone));
+        let unstored = self.unstored_deletions();
+        for name in stored.iter().chain(unstored.iter().filter(|name| is_gone(name))) {
+            if let Some(file) = all.take(&disk.path(name)) {
+                UnusedFolder::remove_beside(&file);
+            }
+        }
+        *self.barrier.deleted_databases.locked() = stored;
+    }
+
+    /// The databases that the last run has seen go, and that the catalog may still have.
+    fn unstored_deletions(&self) -> BTreeSet<Name> {
+        let folder = self.folder.locked();
+        // A run that keeps no journal would not have taken its lines back.
+        let is_current = folder.record.as_ref().is_some_and(|record| record.is_synced);
+        if is_current { folder.load_journal().databases().collect() } else { BTreeSet::new() }
     }
 
     /// Notes what is here, for the comparison after the outage.
@@ -48,13 +78,11 @@ impl Opening {
         folders.chain([&Name::root()]).for_each(|folder| drop(self.barrier.watch(folder)));
         self.barrier.move_warnings.remember(disk, &scan.excluded);
         self.scan = Some(scan);
-        let mut folder = self.folder.locked();
-        // A run that keeps no journal would not have taken its lines back.
-        if folder.record.as_ref().is_some_and(|record| record.is_synced) {
-            let is_gone = |name: &Name| !databases.contains(name) && !disk.ignores(name);
-            self.barrier.deleted_in_outage.get_or_init(|| folder.load_journal().databases().filter(is_gone).collect());
-        }
+        let mut deleted = self.unstored_deletions();
+        deleted.retain(|name| !databases.contains(name) && !disk.ignores(name));
+        self.barrier.deleted_in_outage.get_or_init(|| deleted);
         if was_closed {
+            let mut folder = self.folder.locked();
             folder.record.get_or_insert_default().closed_ms = None;
             folder.save(true)?;
         }

@@ -19,6 +19,7 @@ use crate::files::damage;
 use crate::files::entry::Kind;
 use crate::files::handover::Handover;
 use crate::files::local::added_patterns::{AddedPatterns, Returning};
+use crate::files::local::deleted_databases;
 use crate::files::local::disk::{Disk, Scan};
 use crate::files::local::folder::{Folder, Record};
 use crate::files::local::index::Index;
@@ -281,7 +282,14 @@ impl Opening {
         let is_current = |name: &&Name| self.origin_of(name) != Origin::Outdated || self.options.adopt;
         let current = BTreeSet::from_iter(self.names(local).iter().filter(is_current).map(|name| disk.path(name)));
         let successors = &deleted & &current;
-        all.retain(|file| !deleted.contains(file) || successors.contains(file) || self.may_return(file));
+        let stays_deleted =
+            |file: &PathBuf| deleted.contains(file) && !successors.contains(file) && !self.may_return(file);
+        for file in all.extract_if(.., stays_deleted) {
+            // A kill can leave its capture folder.
+            if self.origin.wrote_last() && !file.exists() {
+                UnusedFolder::remove_beside(&file);
+            }
+        }
         if !self.origin.keeps_unsent_commits() && self.has_run() && !self.options.adopt {
             // If another machine has changed no file and neither has this one, its rows and files still belong together.
             let survey = Survey::of(disk, &self.names(all), catalog, &self.index, &self.options)?;
@@ -535,7 +543,11 @@ impl Opening {
         let claimed = Some(Claimed { epoch: catalog.claim.epoch, time_ms: now_ms().max(catalog.time_ms) });
         folder.record = Some(Record { claimed, ..self.record(catalog, store) });
         folder.set_position(self.position());
-        if has_contents || folder.exists() { folder.save(true) } else { Ok(()) }
+        if has_contents || folder.exists() {
+            folder.save(true)?;
+            deleted_databases::save(&self.barrier.disk.root, &self.barrier.deleted_databases.locked());
+        }
+        Ok(())
     }
 
     pub(in crate::files) fn take_catalog(&mut self) -> Catalog {

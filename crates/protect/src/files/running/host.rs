@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 use crate::files::catalog::{Catalog, Change, Cut};
 use crate::files::cut::{Host, Inbox, Lag, Note, Pending};
 use crate::files::entry::{Content, Stat};
+use crate::files::local::deleted_databases;
 use crate::files::name::Name;
 use crate::files::provisional::Unsent;
 use crate::files::store::writer::Writer;
@@ -240,12 +241,16 @@ impl Host for OsHost {
         drop(folder);
         self.writer.append(std::slice::from_ref(cut))?;
         let mut deleted = self.shared.barrier.deleted_databases.locked();
+        let mut has_changed = false;
         for change in &cut.changes {
-            match change {
-                Change::DeleteDatabase(name, _) => _ = deleted.insert(name.clone()),
-                Change::ForgetDeletion(name) => _ = deleted.remove(name),
-                _ => {}
-            }
+            has_changed |= match change {
+                Change::DeleteDatabase(name, _) => deleted.insert(name.clone()),
+                Change::ForgetDeletion(name) => deleted.remove(name),
+                _ => false,
+            };
+        }
+        if has_changed {
+            deleted_databases::save(&self.shared.barrier.disk.root, &deleted);
         }
         Ok(())
     }

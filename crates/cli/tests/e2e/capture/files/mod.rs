@@ -14,6 +14,7 @@ mod logs;
 mod messages;
 mod mistakes;
 mod older_disks;
+mod outage_starts;
 mod patterns;
 mod pending;
 mod provisional;

@@ -3,8 +3,7 @@
 use super::{chunks, noise, read, tree, write};
 use crate::capture::directories::confirm;
 use crate::capture::place::{Kind, Place};
-use crate::capture::site::{CREATE, ROWS, insert};
-use crate::content::{stock, stock_write};
+use crate::capture::site::{CREATE, ROWS};
 use crate::fixture::wait_for;
 use std::fs;
 
@@ -165,27 +164,4 @@ fn the_refusal_of_a_changed_file_counts_the_databases_that_an_adoption_deletes()
     crate::content::stock_write(&place.path("new/other.db"), CREATE);
     place.run("protect URL new/ -- true").fails(1, &["(2 paths)"]);
     place.run("protect URL new/ --adopt -- true").fails(0, &["deletes 2 stored paths"]);
-}
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn a_deleted_database_can_be_created_again_after_a_start_in_an_outage() {
-    let mut place = Place::new(Kind::Server);
-    write(&place, "data/page", "");
-    stock_write(&place.path("data/tenant.db"), CREATE);
-    place.sql("URL data/ --files", "data/app.db", CREATE).ok();
-    place.run("protect URL data/ -- rm data/tenant.db").ok();
-    place.set_down(true);
-    let gated = place.gated("URL data/");
-    stock_write(&place.path("data/tenant.db"), &format!("{CREATE}; {}", insert(7)));
-    // The new database meets its name's stream before the run has read that the old one was deleted.
-    *place.link.held_request.lock().unwrap() = Some(("HEAD /v1/stream/apps/app ", false));
-    place.set_down(false);
-    wait_for("the catalog's read", || place.link.held_request.lock().unwrap().filter(|(_, has_come)| *has_come));
-    let has_met_stream = |state: &String| state.contains("is not replicated");
-    wait_for("the first upload", || read(&place, "data/tenant.db-capture/state.json").filter(has_met_stream));
-    *place.link.held_request.lock().unwrap() = None;
-    confirm(&gated);
-    place.run("db restore URL copy/").ok();
-    assert_eq!(stock(&place.path("copy/tenant.db"), ROWS).trim(), "1,7");
 }

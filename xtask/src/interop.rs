@@ -117,8 +117,7 @@ pub fn bench_pds_identity(binary: &Path) -> Result<()> {
 }
 
 fn install_reference_pds() -> Result<()> {
-    run("node", &["-e", "process.exit(parseInt(process.versions.node) < 22 ? 1 : 0)"])
-        .context("@atproto/pds needs Node.js 22 or later")?;
+    crate::tools::check_node()?;
     let reference = folder().join("pds/reference");
     install_packages(&folder())?;
     install_packages(&reference)?;

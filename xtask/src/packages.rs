@@ -8,6 +8,9 @@ use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+const NPM_INSTALL: [&str; 6] =
+    ["install", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
+
 /// The `packages` step of `cargo xtask test`. It packages the debug build.
 pub fn test() -> Result<()> {
     let (site, packages) = Site::with_packages(&target().join("debug"))?;
@@ -19,9 +22,7 @@ pub fn test() -> Result<()> {
         });
         let oldest = scope.spawn(|| {
             site.test_oldest_django()?;
-            // better-sqlite3 13 needs Node-API 10, and crashes on this version by itself.
-            let options = ["--test", "--test-skip-pattern=better-sqlite3|worker", "database.test.js", "jobs.test.js"];
-            site.with_server(&mut site.node("oldest")?, |node, _| node.args(options))
+            site.test_oldest_node(&packages.npm)
         });
         let tutorials = scope.spawn(|| site.follow_tutorials());
         site.test_python(None)?;
@@ -115,9 +116,7 @@ impl Site {
         // The wheel's dependencies come from the registry, in the tested versions.
         let versions = root().join("clients/python/requirements.txt");
         checked(site.pip()?.arg("--constraint").arg(versions).arg(&packages.platforms[0].wheel))?;
-        let install =
-            ["install", "--prefer-offline", "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel=error"];
-        checked(command("npm").args(install).arg(&packages.npm).current_dir(site.path("")))?;
+        checked(command("npm").args(NPM_INSTALL).arg(&packages.npm).current_dir(site.path("")))?;
         Ok((site, packages))
     }
 
@@ -199,6 +198,19 @@ impl Site {
         python.env("PYTHONPATH", site_packages(&environment.join("bin/python"))?);
         let arguments = ["-m", "unittest", "discover", "-v", "-s", "tests", "-p", "test_django.py"];
         self.with_server(&mut python, |python, _| python.args(arguments))
+    }
+
+    /// The package asks for a newer Node.js, but programs that ran on this one must keep working.
+    fn test_oldest_node(&self, package: &Path) -> Result<()> {
+        let (project, tests) = (self.path("oldest"), ["database.test.js", "jobs.test.js"]);
+        std::fs::create_dir(&project)?;
+        std::fs::write(project.join("package.json"), r#"{"type":"module"}"#)?;
+        checked(command("cp").args(tests.map(|test| self.path(test))).arg(&project))?;
+        // npm selects this version of undici when it runs on that Node.js.
+        checked(command("npm").args(NPM_INSTALL).arg(package).arg("undici@7").current_dir(&project))?;
+        // better-sqlite3 13 needs Node-API 10, and crashes on this version by itself.
+        let options = ["--test", "--test-skip-pattern=better-sqlite3|worker"];
+        self.with_server(self.node("oldest")?.current_dir(project), |node, _| node.args(options).args(tests))
     }
 
     fn measure(&self, rounds: &str) -> Result<()> {

@@ -3,11 +3,11 @@
 use crate::process::{self, command, node_package, node_prefix, run};
 use anyhow::{Context as _, Result, bail, ensure};
 
-/// The oldest Node.js that the conformance suite's runner supports: major and minor.
-const NODE_MIN: (u32, u32) = (20, 19);
+/// The major version of Node.js that the packages and the tests require.
+const NODE_MIN: u32 = 26;
 
 /// Installed from npm into the target directory when the system's Node.js is too old.
-pub const NODE_FALLBACK: &str = "22.23.5";
+pub const NODE_FALLBACK: &str = "26.15.1";
 
 const NEED_NODE: &[&str] =
     &["sqlite", "downloads", "suite", "clients", "console", "packages", "dist", "dist-test", "applications"];
@@ -144,15 +144,13 @@ fn apt_get(arguments: &[&str]) -> Result<()> {
         .context("--install needs apt-get, and root or sudo. Without the flag, the missing tools are listed")
 }
 
-fn check_node() -> Result<()> {
+pub(crate) fn check_node() -> Result<()> {
     let output = command("node").arg("--version").output();
     let version = output.map(|output| String::from_utf8_lossy(&output.stdout).trim().to_owned()).unwrap_or_default();
-    let mut numbers = version.trim_start_matches('v').split('.').map_while(|number| number.parse::<u32>().ok());
-    let found = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
-    if found < NODE_MIN {
-        let (major, minor) = NODE_MIN;
+    let major = version.trim_start_matches('v').split('.').next().and_then(|number| number.parse::<u32>().ok());
+    if major.is_none_or(|major| major < NODE_MIN) {
         let found = if version.is_empty() { "none" } else { version.as_str() };
-        bail!("Node.js {major}.{minor} or later is needed; found {found}");
+        bail!("Node.js {NODE_MIN} or later is needed; found {found}");
     }
     Ok(())
 }

@@ -231,7 +231,8 @@ function distinct(servers: string[]): string[] {
 /** Loads undici on first use, so that programs which use only databases do not pay for it. */
 async function createAgent(secureContext?: tls.SecureContext): Promise<Agent> {
   const { Agent, buildConnector } = await import("undici");
-  const connector = buildConnector({ secureContext, timeout: TIMEOUT_MS });
+  // With HTTP/2, requests would share one connection, and a retry would go to the one that has stalled.
+  const connector = buildConnector({ allowH2: false, secureContext, timeout: TIMEOUT_MS });
   return new Agent({
     headersTimeout: TIMEOUT_MS,
     bodyTimeout: TIMEOUT_MS,

@@ -60,7 +60,7 @@ fn word(bytes: &[u8]) -> u32 {
 }
 
 fn checksum([mut first, mut second]: [u32; 2], bytes: &[u8]) -> [u32; 2] {
-    for pair in bytes.chunks_exact(8) {
+    for pair in bytes.as_chunks::<8>().0 {
         first = first.wrapping_add(word(pair)).wrapping_add(second);
         second = second.wrapping_add(word(&pair[4..])).wrapping_add(first);
     }
@@ -70,7 +70,7 @@ fn checksum([mut first, mut second]: [u32; 2], bytes: &[u8]) -> [u32; 2] {
 fn repair_checksums(index: &mut [u8], wal: &mut [u8]) {
     let mut sum = checksum([0; 2], &wal[..24]);
     wal[24..WAL_HEADER_BYTES].copy_from_slice(sum.map(u32::to_be_bytes).as_flattened());
-    for (frame, number) in wal[WAL_HEADER_BYTES..].chunks_exact_mut(FRAME_BYTES).zip(1..) {
+    for (frame, number) in wal[WAL_HEADER_BYTES..].as_chunks_mut::<FRAME_BYTES>().0.iter_mut().zip(1..) {
         sum = checksum(checksum(sum, &frame[..8]), &frame[24..]);
         frame[16..24].copy_from_slice(sum.map(u32::to_be_bytes).as_flattened());
         if number == word(&index[16..]) {

@@ -20,7 +20,7 @@ const MUTATIONS_MAX: usize = 64;
 /// Writes the files to a simulated disk, with one corruption for every eight bytes of `script`.
 fn corrupted_disk(files: &[Golden], script: &[u8]) -> SimDisk {
     let mut contents: Vec<Option<Vec<u8>>> = files.iter().map(|(_, bytes)| Some(bytes.to_vec())).collect();
-    for mutation in script.chunks_exact(MUTATION_BYTES).take(MUTATIONS_MAX) {
+    for mutation in script.as_chunks::<MUTATION_BYTES>().0.iter().take(MUTATIONS_MAX) {
         let (which, how) = (usize::from(mutation[0]) % files.len(), mutation[1]);
         let other = contents[usize::from(mutation[2]) % files.len()].clone().unwrap_or_default();
         let Some(bytes) = &mut contents[which] else { continue };

@@ -264,7 +264,7 @@ impl World {
 /// Every three input bytes are one step. After any steps, every object must have the expected bytes and state.
 pub fn store_residence(script: &[u8]) {
     let mut world = World::new();
-    for step in script.chunks_exact(STEP_BYTES).take(STEPS_MAX) {
+    for step in script.as_chunks::<STEP_BYTES>().0.iter().take(STEPS_MAX) {
         world.step += 1;
         world.take(step[0], step[1], step[2]);
     }

@@ -3,9 +3,11 @@
 //! The format is positional. Reordering the fields or variants of an encoded type changes it.
 
 use crate::codec::DecodeError;
-use postcard::ser_flavors::{Flavor, Size};
+use postcard::DeserializerError;
+use postcard::ser_flavors::Flavor;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use std::convert::Infallible;
 
 /// Encodes `value` after `prefix`.
 /// # Panics
@@ -30,7 +32,7 @@ pub fn encode_into<T: Serialize + ?Sized>(buffer: &mut Vec<u8>, value: &T) {
 /// As [`encode`].
 #[must_use]
 pub fn encode_exact<T: Serialize + ?Sized>(value: &T) -> Vec<u8> {
-    let mut buffer = Vec::with_capacity(postcard::serialize_with_flavor(value, Size::default()).unwrap_or(0));
+    let mut buffer = Vec::with_capacity(postcard::serialized_size(value).unwrap_or(0));
     encode_into(&mut buffer, value);
     buffer
 }
@@ -51,7 +53,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
 pub fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), DecodeError> {
     match postcard::take_from_bytes(bytes) {
         Ok(decoded) => Ok(decoded),
-        Err(postcard::Error::DeserializeUnexpectedEnd) => Err(DecodeError::Short),
+        Err(DeserializerError::Decode(postcard::DecodeError::Pop(_))) => Err(DecodeError::Short),
         Err(_) => Err(DecodeError::Invalid("value")),
     }
 }
@@ -60,15 +62,17 @@ struct Buffer<'a>(&'a mut Vec<u8>);
 
 impl Flavor for Buffer<'_> {
     type Output = ();
+    type PushError = Infallible;
+    type FinalizeError = Infallible;
 
     #[inline]
-    fn try_push(&mut self, byte: u8) -> postcard::Result<()> {
+    fn try_push(&mut self, byte: u8) -> Result<(), Infallible> {
         self.0.push(byte);
         Ok(())
     }
 
     #[inline]
-    fn try_extend(&mut self, bytes: &[u8]) -> postcard::Result<()> {
+    fn try_extend(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
         match bytes {
             // Most numbers and lengths take one byte, which needs no `memcpy`.
             [byte] => self.0.push(*byte),
@@ -77,7 +81,7 @@ impl Flavor for Buffer<'_> {
         Ok(())
     }
 
-    fn finalize(self) -> postcard::Result<()> {
+    fn finalize(self) -> Result<(), Infallible> {
         Ok(())
     }
 }

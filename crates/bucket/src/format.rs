@@ -208,7 +208,7 @@ impl Snapshot {
         let count = usize::try_from(u64::from_le_bytes(*count)).ok()?;
         let (entries, manifest) = rest.split_at_checked(count.checked_mul(ENTRY_BYTES)?)?;
         let mut chunks = BTreeMap::new();
-        for entry in entries.chunks_exact(ENTRY_BYTES) {
+        for entry in entries.as_chunks::<ENTRY_BYTES>().0 {
             let id: ChunkId = *entry.first_chunk()?;
             if chunks.last_key_value().is_some_and(|(last, _)| *last >= id) {
                 return None;

@@ -10,6 +10,7 @@ use crate::roots;
 use crate::token::{TokenId, TokenSource, token_id};
 use crate::transport::{ProgressConnector, ResolveOnConnect, probe};
 use highwater_base::{Lock as _, Millis};
+use rustls::crypto::{CryptoProvider, ring};
 use rustls::pki_types::CertificateDer;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -272,11 +273,18 @@ impl Connect {
             .max_idle_connections_per_host(4)
             .max_idle_age(Duration::from_secs(60))
             .user_agent(concat!("highwater/", env!("CARGO_PKG_VERSION")))
-            .tls_config(TlsConfig::builder().root_certs(roots.clone()).build())
+            .tls_config(tls_config(roots.clone()))
             .build();
         let connector = ProgressConnector::new(timeout, Arc::clone(tls), probes);
         Agent::with_parts(config, connector, ResolveOnConnect)
     }
+}
+
+/// ureq brings no cryptography. This uses the provider that the embedding program has installed, or else ring.
+fn tls_config(roots: RootCerts) -> TlsConfig {
+    #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
+    let provider = CryptoProvider::get_default().cloned().unwrap_or_else(|| Arc::new(ring::default_provider()));
+    TlsConfig::builder().root_certs(roots).unversioned_rustls_crypto_provider(provider).build()
 }
 
 /// Roots, and the connector that caches their parsed form.

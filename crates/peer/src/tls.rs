@@ -47,6 +47,7 @@ pub(crate) fn configs(
     let chain = vec![CertificateParams::new([NAME.to_owned()])?.signed_by(&key, &Issuer::new(ca, ca_key))?.into()];
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
 
+    #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider)).build()?;
     let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))

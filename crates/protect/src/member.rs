@@ -362,7 +362,8 @@ impl Host for Launcher {
         for file in std::mem::take(&mut self.replaced) {
             // First, so that a commit just before the close is seen.
             let is_open = file.is_open();
-            self.replaced.extend(Some(file.require_unchanged()?).filter(|_| is_open));
+            let unchanged = file.require_unchanged()?;
+            self.replaced.extend(is_open.then_some(unchanged));
         }
         Ok(())
     }

@@ -217,7 +217,9 @@ pub fn follow(
     mut report: impl FnMut(Event),
 ) -> Result<Infallible, Error> {
     let path = absolute(path.as_ref())?;
-    Ok(crate::commands::follow::follow(host::registry().disk(), url, &path, options.for_bind()?.client(), &mut report)?)
+    let Err(error) =
+        crate::commands::follow::follow(host::registry().disk(), url, &path, options.for_bind()?.client(), &mut report);
+    Err(error.into())
 }
 
 /// The warnings since the last call, such as stalled replication or commits that were set aside. Log them regularly.

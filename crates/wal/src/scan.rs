@@ -59,7 +59,7 @@ impl SegmentImage {
     }
 
     fn take(&mut self, bytes: &[u8], offset: u64) {
-        for (index, sector) in bytes.chunks_exact(SECTOR as usize).enumerate() {
+        for (index, sector) in bytes.as_chunks::<{ SECTOR as usize }>().0.iter().enumerate() {
             self.data.extend_from_slice(&sector[..DATA as usize]);
             self.sector_states.push(classify(self.segment_id, offset / SECTOR + index as u64, sector));
         }

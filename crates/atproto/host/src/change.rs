@@ -103,7 +103,7 @@ impl Host {
         let draw = || {
             let mut secret = [0; 32];
             let mut random = lock(&self.shared.random);
-            secret.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random.next_u64().to_le_bytes()));
+            secret.as_chunks_mut::<8>().0.iter_mut().for_each(|part| *part = random.next_u64().to_le_bytes());
             SigningKey::from_secret(curve, &secret).ok()
         };
         let key = (0..KEY_ATTEMPTS_MAX).find_map(|_| draw());

@@ -127,8 +127,8 @@ impl KeyFile {
             return Err(KeyFileError::Exists(path.to_path_buf()));
         }
         let mut key = [0; KEY_BYTES];
-        for part in key.chunks_exact_mut(8) {
-            part.copy_from_slice(&random.next_u64().to_le_bytes());
+        for part in key.as_chunks_mut::<8>().0 {
+            *part = random.next_u64().to_le_bytes();
         }
         files::replace(disk, path, encode(&key).as_bytes()).map_err(io)?;
         Ok(Self::new(key))

@@ -206,7 +206,7 @@ impl Shared {
     pub fn unique_now(&self) -> Micros {
         let now = self.now().0;
         let next = |last: u64| Some(now.max(last + 1));
-        let last = self.last_unique_micros.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or_default();
+        let last = self.last_unique_micros.try_update(Ordering::Relaxed, Ordering::Relaxed, next).unwrap_or_default();
         Micros(now.max(last + 1))
     }
 
@@ -268,7 +268,7 @@ impl Shared {
         let Some(sealer) = &self.sealer else { return (false, Bytes::copy_from_slice(secret)) };
         let mut nonce = [0; 24];
         let mut random = lock(&self.random);
-        nonce.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&random.next_u64().to_le_bytes()));
+        nonce.as_chunks_mut::<8>().0.iter_mut().for_each(|part| *part = random.next_u64().to_le_bytes());
         drop(random);
         (true, sealer.seal(secret, nonce))
     }

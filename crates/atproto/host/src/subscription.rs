@@ -260,7 +260,7 @@ impl Subscription {
                 return Ok(frames);
             }
             // Either the read ended before the subscriber's position, or one event is larger than the read.
-            self.offset = Some(offset).filter(|_| ordinal == self.next);
+            self.offset = (ordinal == self.next).then_some(offset);
             bytes_max = match event_bytes(&input) {
                 Some(bytes) if ordinal == begun && bytes > bytes_max && bytes <= READ_BYTES_MAX => bytes,
                 _ if ordinal > begun => REPLAY_BYTES,

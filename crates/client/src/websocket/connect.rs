@@ -180,6 +180,7 @@ fn encrypted(host: &str, options: &WebSocketOptions) -> Result<Box<rustls::Clien
     if let Some(path) = &options.ca_file {
         roots.add_parsable_certificates(crate::roots::read(path).map_err(|error| bad(&error))?);
     }
+    #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let config = builder.map_err(|error| bad(&error))?.with_root_certificates(roots).with_no_client_auth();

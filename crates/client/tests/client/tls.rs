@@ -22,6 +22,7 @@ fn file(name: &str) -> PathBuf {
 fn serve() -> String {
     let certificates = vec![CertificateDer::from_pem_file(file("server.pem")).expect("a certificate")];
     let key = PrivateKeyDer::from_pem_file(file("server.key")).expect("a key");
+    #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
     let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions")

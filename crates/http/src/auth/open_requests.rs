@@ -18,7 +18,7 @@ impl OpenRequests {
     pub fn open(&self, account: &str, limit: u64) -> Option<OpenRequest> {
         let count = self.counter(account);
         let below_limit = |open| (open < limit).then_some(open + 1);
-        count.fetch_update(Ordering::Relaxed, Ordering::Relaxed, below_limit).ok()?;
+        count.try_update(Ordering::Relaxed, Ordering::Relaxed, below_limit).ok()?;
         Some(OpenRequest(count))
     }
 

@@ -267,6 +267,7 @@ fn configure(certificate: &Path, key: &Path, files: &Files) -> Result<Configured
     let validity = chain.first().and_then(|first| Validity::of(first));
     let secret = PrivateKeyDer::from_pem_slice(&files.key).map_err(|_| TlsError::NoKey(key.to_owned()))?;
     // Name the provider, because there is no default if two are compiled in.
+    #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

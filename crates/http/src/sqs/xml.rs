@@ -77,9 +77,20 @@ fn write_element(writer: &mut Writer<Vec<u8>>, action: &str, name: &str, value: 
         Value::Object(_) => {
             return element.write_inner_content(|writer| write_members(writer, action, value)).map(drop);
         }
-        // A parser would turn a literal carriage return into a line feed.
-        Value::String(text) => escape(replace_forbidden(text)).replace('\r', "&#xD;"),
+        // This also escapes a carriage return, which a parser would turn into a line feed.
+        Value::String(text) => escape(replace_forbidden(text)).into_owned(),
         other => other.to_string(),
     };
     element.write_text_content(BytesText::from_escaped(text)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn carriage_return_and_markup_in_a_body_are_escaped() {
+        let xml = String::from_utf8(document("Test", &json!({ "Body": "a\r\n<b>&#13;" }))).expect("UTF-8");
+        assert!(xml.contains("<Body>a&#13;\n&lt;b&gt;&amp;#13;</Body>"), "{xml}");
+    }
 }

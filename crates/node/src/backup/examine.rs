@@ -139,7 +139,7 @@ impl Examiner {
                 self.forks.extend(forks_in(&machine));
                 for (object, range) in damaged {
                     let Some(holder) = machine.holder_of(object) else { continue };
-                    let range = Some(range).filter(|_| !holder.snapshot);
+                    let range = (!holder.snapshot).then_some(range);
                     let offsets = range.as_ref().map(|range| format!("offsets {} to {}", range.start, range.end));
                     self.found.lose(
                         "stream",

@@ -483,7 +483,7 @@ impl Watcher for SlowCheckpoints {
             self.spool_syncs.fetch_add(1, SeqCst);
         }
         if is_sync_in("/data/store/g1")
-            && self.syncs_left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok()
+            && self.syncs_left.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok()
         {
             self.skipped_ms.fetch_add(11_000, SeqCst);
         }

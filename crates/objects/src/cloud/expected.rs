@@ -53,11 +53,13 @@ impl Expected {
 
 /// In lower case.
 fn root_element(body: &[u8]) -> Option<String> {
-    let mut reader = Reader::from_reader(body);
+    // The reader refuses bytes that are not UTF-8, but only the root's name matters here.
+    let text = String::from_utf8_lossy(body);
+    let mut reader = Reader::from_str(&text);
     loop {
         match reader.read_event().ok()? {
             Event::Start(tag) | Event::Empty(tag) => {
-                return Some(String::from_utf8_lossy(tag.local_name().as_ref()).to_lowercase());
+                return Some(tag.local_name().as_ref().to_lowercase());
             }
             Event::Eof => return None,
             _ => {}

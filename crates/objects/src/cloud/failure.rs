@@ -108,13 +108,13 @@ impl ErrorBody {
         let mut parts = Vec::new();
         loop {
             match reader.read_event().ok()? {
-                Event::Start(tag) if matches!(tag.name().as_ref(), b"Code" | b"Message" | b"Endpoint" | b"Region") => {
+                Event::Start(tag) if matches!(tag.name().as_ref(), "Code" | "Message" | "Endpoint" | "Region") => {
                     let span = reader.read_to_end(tag.name()).ok()?;
                     let raw = xml.get(span.start as usize..span.end as usize)?;
                     let text = unescape(raw).unwrap_or(raw.into()).trim().replace('\n', " ");
                     match tag.name().as_ref() {
-                        b"Code" => code.clone_from(&text),
-                        b"Region" => region = Some(text.clone()),
+                        "Code" => code.clone_from(&text),
+                        "Region" => region = Some(text.clone()),
                         _ => {}
                     }
                     parts.push(text);

@@ -84,6 +84,7 @@ impl CloudStore {
     fn connect(location: &Location, environment: Environment, options: Options) -> Result<Self> {
         // The library is built without its own TLS crypto provider, so that the program has only one.
         if rustls::crypto::CryptoProvider::get_default().is_none() {
+            #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
             drop(rustls::crypto::ring::default_provider().install_default());
         }
         let retry = RetryConfig { max_retries: 2, retry_timeout: Duration::from_secs(15), ..RetryConfig::default() };

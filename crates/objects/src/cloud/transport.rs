@@ -324,6 +324,7 @@ mod tests {
 
     #[tokio::test]
     async fn other_body_is_no_empty_listing() {
+        #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
         drop(rustls::crypto::ring::default_provider().install_default());
         let (s3, azure) = tokio::join!(
             download("list-type=2&prefix=a", 40, PROGRESS_BYTES),
@@ -334,6 +335,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_a_stalled_download_times_out() {
+        #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
         drop(rustls::crypto::ring::default_provider().install_default());
         let (slow, stalled, trickling) =
             tokio::join!(download("", 40, PROGRESS_BYTES), download("", 2, PROGRESS_BYTES), download("", 40, 1));

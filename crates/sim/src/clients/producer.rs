@@ -72,7 +72,7 @@ impl Producer {
             Reply::Head(head) => {
                 self.lookup_in_flight = false;
                 if let Outcome::Done(head) = &head.answer.outcome {
-                    self.incarnation = Some(head.incarnation).filter(|_| !head.closed);
+                    self.incarnation = (!head.closed).then_some(head.incarnation);
                 }
             }
             Reply::Written(answer) if self.lookup_in_flight => {

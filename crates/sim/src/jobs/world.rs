@@ -225,7 +225,7 @@ impl World {
                 self.note_arrivals(spool, &jobs, sent)?;
             }
             let is_lost = self.has_faults && self.draws.chance(10);
-            self.end_relay_request(number, Some(result.is_ok()).filter(|_| !is_lost));
+            self.end_relay_request(number, (!is_lost).then_some(result.is_ok()));
         }
         Ok(Some(result))
     }

@@ -191,7 +191,7 @@ impl Table {
             return None;
         }
         let mut table = Self { frames_end: u64_at(body, 0), owners: BTreeMap::new() };
-        for entry in body[8..].chunks_exact(TABLE_ENTRY as usize) {
+        for entry in body[8..].as_chunks::<{ TABLE_ENTRY as usize }>().0 {
             let range = Range {
                 position_min: u64_at(entry, 8),
                 position_max: u64_at(entry, 16),

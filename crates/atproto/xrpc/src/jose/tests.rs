@@ -98,7 +98,7 @@ fn only_our_own_headers_are_accepted() {
 fn modified_or_oversized_session_token_is_rejected() {
     let token = key().mint(&claims(TokenScope::Access), US);
     for at in 0..token.len() {
-        for other in [b'A', b'B', b'.', b'='] {
+        for other in *b"AB.=" {
             let mut bytes = token.clone().into_bytes();
             if bytes[at] == other {
                 continue;

@@ -7,6 +7,7 @@ use crate::jose;
 use crate::query::Query;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use minijinja::value::Serde;
 use minijinja::{AutoEscape, Environment};
 use serde_json::{Value, json};
 use std::sync::Arc;
@@ -46,7 +47,7 @@ fn render_template(template: &str, status: StatusCode, values: &Value) -> Respon
         (header::REFERRER_POLICY, "same-origin"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    match templates.render_str(template, values) {
+    match templates.render_str(template, Serde(values)) {
         Ok(html) => (status, headers, html).into_response(),
         Err(error) => crate::response::internal(&error).into_response(),
     }

@@ -87,7 +87,7 @@ impl fmt::Debug for Auth {
 /// Returns 32 cryptographically secure random bytes.
 fn random_32_bytes(host: &Host) -> [u8; 32] {
     let mut drawn = [0; 32];
-    drawn.chunks_exact_mut(8).for_each(|part| part.copy_from_slice(&host.random_u64().to_le_bytes()));
+    drawn.as_chunks_mut::<8>().0.iter_mut().for_each(|part| *part = host.random_u64().to_le_bytes());
     drawn
 }
 

@@ -254,8 +254,7 @@ fn client_site(network: &Network, document: &Arc<Mutex<Value>>) -> Services {
     let issued = rcgen::generate_simple_self_signed(["app.example.test".to_owned()]).expect("a certificate");
     let mut roots = rustls::RootCertStore::empty();
     roots.add(issued.cert.der().clone()).expect("a root");
-    let tls = rustls::ServerConfig::builder().with_no_client_auth();
-    let tls = Arc::new(tls.with_single_cert(vec![issued.cert.der().clone()], issued.signing_key.into()).expect("TLS"));
+    let tls = crate::wire::tls_server(issued.cert.der().clone(), issued.signing_key.into());
     let (listener, document) = (std::net::TcpListener::bind("127.0.0.1:0").expect("a port"), Arc::clone(document));
     let resolver = Arc::new(crate::proxy::Fixed(listener.local_addr().expect("an address")));
     std::thread::spawn(move || {

@@ -88,9 +88,7 @@ impl Fixture {
         .expect("a certificate");
         let mut roots = rustls::RootCertStore::empty();
         roots.add(issued.cert.der().clone()).expect("a root");
-        let tls = rustls::ServerConfig::builder().with_no_client_auth();
-        let tls =
-            Arc::new(tls.with_single_cert(vec![issued.cert.der().clone()], issued.signing_key.into()).expect("TLS"));
+        let tls = crate::wire::tls_server(issued.cert.der().clone(), issued.signing_key.into());
         let (listener, (sender, heads)) = (TcpListener::bind("127.0.0.1:0").expect("a port"), mpsc::channel());
         let resolver = Arc::new(Fixed(listener.local_addr().expect("an address")));
         std::thread::spawn(move || {

@@ -1,8 +1,11 @@
 //! A minimal HTTP client that sends exactly the given bytes.
 
+use rustls::ServerConfig;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde_json::Value;
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
 
 /// An HTTP response.
@@ -106,4 +109,12 @@ fn unchunk(mut bytes: &[u8]) -> Vec<u8> {
         out.extend_from_slice(&bytes[..length]);
         bytes = &bytes[length + 2..];
     }
+}
+
+/// The TLS settings of a mock server.
+pub fn tls_server(certificate: CertificateDer<'static>, key: PrivateKeyDer<'static>) -> Arc<ServerConfig> {
+    #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().expect("TLS");
+    Arc::new(builder.with_no_client_auth().with_single_cert(vec![certificate], key).expect("a matching key"))
 }

@@ -5,6 +5,7 @@ use crate::output;
 use anyhow::{Context as _, Result};
 use serde_json::Value;
 use std::io::Read;
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 use ureq::http::Response;
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
@@ -37,11 +38,15 @@ impl Remote {
         let url = url.trim().trim_end_matches('/');
         let roots =
             highwater_client::trusted_certificates().into_iter().map(|der| Certificate::from_der(&der).to_owned());
+        // ureq brings no cryptography.
+        #[expect(deprecated, reason = "`deny.toml` says why TLS uses ring")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let tls = TlsConfig::builder().root_certs(RootCerts::from(roots)).unversioned_rustls_crypto_provider(provider);
         let config = Agent::config_builder()
             .http_status_as_error(false)
             .timeout_connect(Some(CONNECT_TIMEOUT))
             .timeout_recv_response(Some(RESPONSE_TIMEOUT))
-            .tls_config(TlsConfig::builder().root_certs(RootCerts::from(roots)).build());
+            .tls_config(tls.build());
         let url = if url.contains("://") { url.to_owned() } else { format!("https://{url}") };
         Self { agent: config.build().into(), url, token: None }
     }
@@ -124,4 +129,24 @@ fn rate_limit_wait(response: &Response<Body>) -> Option<u64> {
 fn json(mut response: Response<Body>) -> Result<Value> {
     let bytes = response.body_mut().read_to_vec().map_err(|error| exit::with(Status::Later, error.to_string()))?;
     if bytes.is_empty() { Ok(Value::Null) } else { serde_json::from_slice(&bytes).context("the response is not JSON") }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::net::TcpListener;
+
+    /// The first byte of a TLS record of the handshake.
+    const HANDSHAKE: u8 = 22;
+
+    #[test]
+    fn address_without_a_scheme_is_reached_over_tls() {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+        let remote = Remote::new(&listener.local_addr().expect("an address").to_string());
+        let client = std::thread::spawn(move || remote.get("server.describeServer", &[]));
+        let mut first = [0];
+        let read = listener.accept().and_then(|(mut connection, _)| connection.read_exact(&mut first));
+        let error = client.join().expect("no panic").expect_err("the server has hung up");
+        assert!(read.is_ok() && first == [HANDSHAKE], "{error:#}");
+    }
 }

@@ -86,7 +86,7 @@ impl Link {
         let link = self.clone();
         let response = move |_: &mut usize, bytes: &mut [u8]| {
             if bytes.starts_with(b"HTTP/1.1 2")
-                && link.unrouted.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok()
+                && link.unrouted.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)).is_ok()
             {
                 let page = b"HTTP/1.1 404 Not Found\r\nConnection: close\r\nContent-Length: 0\r\n\r\n";
                 bytes[..page.len()].copy_from_slice(page);

@@ -51,7 +51,7 @@ impl<const HAS_ROLES: bool> Databases<HAS_ROLES> {
                 site.link().state = [State::Refused, State::Silent, State::LosesResponses, State::QueuesOnly]
                     [cluster.between(0..4) as usize];
                 // The balancer notices.
-                self.writer = Some(1 - number).filter(|_| cluster.chance(60)).or(self.writer);
+                self.writer = cluster.chance(60).then_some(1 - number).or(self.writer);
             }
             24..44 => site.link().state = State::Up,
             44..70 => self.skipped_ms += 6_000,

@@ -61,8 +61,8 @@ impl Claim {
         random: &mut dyn Random,
     ) -> Self {
         let mut nonce = [0; NONCE_BYTES];
-        for half in nonce.chunks_exact_mut(8) {
-            half.copy_from_slice(&random.next_u64().to_le_bytes());
+        for half in nonce.as_chunks_mut::<8>().0 {
+            *half = random.next_u64().to_le_bytes();
         }
         if let Some(note) = note {
             note.write(&mut nonce);

@@ -219,8 +219,8 @@ fn encoder_memory_is_bounded() {
     let mut random = highwater_base::random::SplitMix::new(1);
     for number in 1..=25_000 {
         let mut fill = |buffer: &mut [u8]| {
-            buffer.chunks_exact_mut(8).for_each(|word| {
-                word.copy_from_slice(&highwater_base::Random::next_u64(&mut random).to_le_bytes());
+            buffer.as_chunks_mut::<8>().0.iter_mut().for_each(|word| {
+                *word = highwater_base::Random::next_u64(&mut random).to_le_bytes();
             });
             Ok(())
         };

@@ -83,7 +83,7 @@ impl Follower {
         let since = self.database.engine.shared.word(Word::DownloadingSince);
         let now = wall().0;
         let is_first =
-            since.fetch_update(SeqCst, SeqCst, |at| (now.abs_diff(at) > DOWNLOAD_MS_MAX).then_some(now)).is_ok();
+            since.try_update(SeqCst, SeqCst, |at| (now.abs_diff(at) > DOWNLOAD_MS_MAX).then_some(now)).is_ok();
         if !is_first && (known_gap_bytes > LARGE_GAP_BYTES || reader.has_partial_commit()) {
             sleep(LOCAL_POLL);
             return true;

@@ -63,7 +63,7 @@ impl ProcessLocks {
         let clear = |seen: u64| (seen as u32 != 0 && !self.shared.is_alive(seen >> 32)).then_some(0);
         let mut removed = false;
         for member in self.peers() {
-            if member.fetch_update(SeqCst, SeqCst, clear).is_ok() {
+            if member.try_update(SeqCst, SeqCst, clear).is_ok() {
                 removed = true;
             }
         }

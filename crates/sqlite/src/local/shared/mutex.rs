@@ -58,12 +58,12 @@ impl Shared {
     /// Takes the lock until [`Self::unlock`], if it is free or its holder is dead.
     pub fn try_acquire(&self, lock: Lock) -> bool {
         let take = |seen: u64| (seen == 0 || !self.is_alive(seen >> 1)).then_some(self.id << 1 | seen & CONTENDED);
-        self.mutex(lock).fetch_update(SeqCst, SeqCst, take).is_ok()
+        self.mutex(lock).try_update(SeqCst, SeqCst, take).is_ok()
     }
 
     pub fn unlock(&self, lock: Lock) {
         // A thread that outlives its detach may have lost the lock.
-        let released = self.mutex(lock).fetch_update(SeqCst, SeqCst, |seen| (seen >> 1 == self.id).then_some(0));
+        let released = self.mutex(lock).try_update(SeqCst, SeqCst, |seen| (seen >> 1 == self.id).then_some(0));
         if released.is_ok_and(|seen| seen & CONTENDED != 0) {
             memory::wake(self.mutex(lock));
         }
@@ -76,7 +76,7 @@ impl Shared {
     pub fn lock(&self, lock: Lock) -> Guard<'_> {
         while !self.try_acquire(lock) {
             if let Ok(seen) =
-                self.mutex(lock).fetch_update(SeqCst, SeqCst, |seen| (seen != 0).then_some(seen | CONTENDED))
+                self.mutex(lock).try_update(SeqCst, SeqCst, |seen| (seen != 0).then_some(seen | CONTENDED))
             {
                 memory::wait(self.mutex(lock), seen | CONTENDED, POLL);
             }

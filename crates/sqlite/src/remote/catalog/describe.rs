@@ -110,7 +110,7 @@ impl Tail<'_> {
                 None if first == self.start => {}
                 // The record that begins here is incomplete.
                 None if from > near => continue,
-                None => description.last = Some((first.lsn, None)).filter(|_| first.lsn > 0),
+                None => description.last = (first.lsn > 0).then_some((first.lsn, None)),
             }
             description.database_bytes = last.database_bytes.or(description.database_bytes);
             description.epoch = reader.epoch();

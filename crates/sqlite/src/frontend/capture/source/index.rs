@@ -53,12 +53,12 @@ impl Index {
     fn decode(words: &[[u8; 4]; HEADER_WORDS]) -> Option<Self> {
         let number = u32::from_ne_bytes;
         let checksum_at = |copy: &[[u8; 4]], at: usize| Checksum([number(copy[at]), number(copy[at + 1])]);
-        let is_valid = |copy: &&[[u8; 4]]| {
+        let is_valid = |&copy: &&[[u8; 4]; word::HEADER]| {
             let sum = Checksum::default().update(copy[..word::CHECKSUM].as_flattened(), cfg!(target_endian = "big"));
             number(copy[0]) == VERSION && copy[word::INITIALISED][0] == 1 && sum == checksum_at(copy, word::CHECKSUM)
         };
         // The first copy is written last. If its writer dies there, recovery publishes what the second one says.
-        let Some(copy) = words.chunks_exact(word::HEADER).find(is_valid) else {
+        let Some(copy) = words.as_chunks::<{ word::HEADER }>().0.iter().find(is_valid) else {
             return (words[word::INITIALISED][0] == 0).then(Self::default);
         };
         let [_, big_endian, size @ ..] = copy[word::INITIALISED];

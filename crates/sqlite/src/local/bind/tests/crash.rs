@@ -235,8 +235,8 @@ fn large_record_spills_to_a_file() {
     let engine = open(&disk);
     let mut random = highwater_base::random::SplitMix::new(1);
     let mut fill = |index: usize, buffer: &mut [u8]| {
-        for word in buffer.chunks_exact_mut(8) {
-            word.copy_from_slice(&highwater_base::Random::next_u64(&mut random).to_le_bytes());
+        for word in buffer.as_chunks_mut::<8>().0 {
+            *word = highwater_base::Random::next_u64(&mut random).to_le_bytes();
         }
         if index == 0 {
             buffer[18..20].copy_from_slice(&[2, 2]);

@@ -117,8 +117,8 @@ impl Host {
     pub fn page(&mut self, number: u32) -> Arc<Vec<u8>> {
         let mut page = vec![self.random.next_u64() as u8 | 1; PAGE];
         if self.random.below(2) == 0 {
-            for word in page.chunks_exact_mut(8) {
-                word.copy_from_slice(&self.random.next_u64().to_le_bytes());
+            for word in page.as_chunks_mut::<8>().0 {
+                *word = self.random.next_u64().to_le_bytes();
             }
         }
         if number == 1 {

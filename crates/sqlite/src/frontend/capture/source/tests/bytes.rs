@@ -119,8 +119,8 @@ pub fn journal_records(journal: &[u8]) -> Vec<(u32, &[u8])> {
     if !journal.starts_with(&JOURNAL_MAGIC) {
         return Vec::new();
     }
-    let records = journal[PAGE..].chunks_exact(PAGE + 8).take(word(journal, 8) as usize);
-    let valid = records.take_while(|it| *it == journal_record(word(journal, 12), word(it, 0), &it[4..][..PAGE]));
+    let records = journal[PAGE..].as_chunks::<{ PAGE + 8 }>().0.iter().take(word(journal, 8) as usize);
+    let valid = records.take_while(|&it| it[..] == journal_record(word(journal, 12), word(it, 0), &it[4..][..PAGE]));
     valid.map(|record| (word(record, 0), &record[4..][..PAGE])).collect()
 }
 
@@ -134,7 +134,7 @@ pub fn wal_header(salt: [u8; 8]) -> (Vec<u8>, Chain) {
 pub fn committed_end(wal: &[u8]) -> Option<Chain> {
     let (_, mut at) = wal_header(wal.get(16..24)?.try_into().unwrap());
     let mut end = at;
-    for frame in wal[32..].chunks_exact(FRAME) {
+    for frame in wal[32..].as_chunks::<FRAME>().0 {
         let pages_after = word(frame, 4);
         if at.advance(Frame { page: word(frame, 0), pages_after }, &frame[24..]) != frame[..24] {
             break;

@@ -22,6 +22,8 @@ pub(super) fn connect(setup: Setup<'_>) -> Result<Provider> {
     // The builder's own options would allow connections without TLS.
     let mut builder =
         GoogleCloudStorageBuilder::new().with_client_options(ClientOptions::new().with_default_headers(headers));
+    // Objects are deleted one at a time anyway, and an emulator or a proxy may lack the JSON API of bulk deletes.
+    builder = builder.with_disable_bulk_delete(true);
     for (key, name, value) in environment.settings(FAMILY) {
         let checked = match key {
             Key::BaseUrl => environment.check_endpoint(value, "GOOGLE_ALLOW_HTTP"),

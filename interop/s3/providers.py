@@ -72,6 +72,6 @@ for name in sys.argv[2:] or SERVERS:
     with ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         bucket = SERVERS[name](folder, stack)
-        run(sys.executable, CONFORMANCE, BUILT / "highwater", f"{bucket}/a b+é/app")
+        run(sys.executable, CONFORMANCE, BUILT / "highwater", f"{bucket}/a b+é/app", *map(str, free_ports(2)))
         check_backup(folder, f"{bucket}/backup")
     print(f"{name}: passed", flush=True)

@@ -1,6 +1,6 @@
-"""What every provider must do for a database. Usage: bucket_conformance.py HIGHWATER URL
+"""What every provider must do for a database. Usage: bucket_conformance.py HIGHWATER URL PORT PORT
 
-The environment has the provider's settings, and nothing is stored below the URL yet.
+The environment has the provider's settings, and nothing is stored below the URL yet. The ports are free for gates.
 """
 
 import json
@@ -13,7 +13,7 @@ import time
 from contextlib import ExitStack, closing
 from pathlib import Path
 
-HIGHWATER, URL = sys.argv[1:]
+HIGHWATER, URL, OLD_PORT, NEW_PORT = sys.argv[1:]
 TIMEOUT_S = 120
 FENCED = 100
 
@@ -25,13 +25,12 @@ def highwater(*arguments: str | Path) -> str:
 class Machine:
     """`protect` as a sidecar. This process is both the application and its client."""
 
-    def __init__(self, file: Path, stack: ExitStack) -> None:
+    def __init__(self, file: Path, port: int, stack: ExitStack) -> None:
         self.file = file
         self.listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self.listener.settimeout(TIMEOUT_S)
-        with socket.create_server(("127.0.0.1", 0)) as unused:
-            gate = unused.getsockname()
-        route = f"{gate[1]}={self.listener.getsockname()[1]}"
+        gate = ("127.0.0.1", port)
+        route = f"{port}={self.listener.getsockname()[1]}"
         self.process = stack.enter_context(subprocess.Popen([HIGHWATER, "protect", "--gate", route, URL, file]))
         stack.callback(self.process.kill)
         deadline = time.monotonic() + TIMEOUT_S
@@ -65,10 +64,10 @@ def restored(file: Path) -> list[int]:
 
 with ExitStack() as stack:
     folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    old = Machine(folder / "old.db", stack)
+    old = Machine(folder / "old.db", int(OLD_PORT), stack)
     assert old.write(0) and old.write(1, 300_000)
 
-    new = Machine(folder / "new.db", stack)
+    new = Machine(folder / "new.db", int(NEW_PORT), stack)
     assert new.write(2)
     assert not old.write(-1), "two machines confirm writes"
     assert old.process.wait(TIMEOUT_S) == FENCED

@@ -1,7 +1,7 @@
 //! Each provider's dialect of the strict bucket, and the spellings of URLs.
 
 use super::*;
-use crate::fixture::{Server, script};
+use crate::fixture::{Server, free_port, script};
 
 fn conforms(dialect: &str, scheme: &str, key: &'static str) {
     let bucket = StrictBucket::with_dialect(dialect);
@@ -14,6 +14,8 @@ fn conforms(dialect: &str, scheme: &str, key: &'static str) {
     bucket.control(json!({ "conditions": "enforced" }));
     let mut test = program("/usr/bin/python3");
     test.arg(script("bucket_conformance.py")).args([env!("CARGO_BIN_EXE_highwater"), &machine.url]);
+    // A port that the kernel has assigned may go to another test before the gate listens on it.
+    test.args([free_port(), free_port()].map(|port| port.to_string()));
     ProcessOutput::of(test.envs(machine.environment.clone()), b"").ok();
     assert_eq!(bucket.control(json!({}))["objects"], json!(ROOTS));
     assert_eq!(bucket.violations(), json!([]));

@@ -1,7 +1,7 @@
 //! Records the commit for `--version`, and embeds the SQLite extension where needed.
 
 use std::env::{var, var_os};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
 const COMMIT_DIGITS: usize = 12;
@@ -38,10 +38,6 @@ fn embed_extension() {
     println!("cargo::rustc-check-cfg=cfg(embed_extension)");
     // Cargo marks its own git checkouts with this file.
     if var_os("HIGHWATER_EMBED_EXTENSION").is_some() || Path::new("../../.cargo-ok").exists() {
-        // The extension is a dependency, so cargo links it before it compiles the executable.
-        let out = PathBuf::from(var_os("OUT_DIR").expect("cargo sets it"));
-        let suffix = if var("CARGO_CFG_TARGET_VENDOR").is_ok_and(|vendor| vendor == "apple") { "dylib" } else { "so" };
-        println!("cargo::rustc-env=EXTENSION_FILE={}/../../../deps/libhighwater_sqlite.{suffix}", out.display());
         println!("cargo::rustc-cfg=embed_extension");
     }
 }

@@ -134,7 +134,7 @@ pub fn build() -> Result<()> {
     let selection = [&WORKSPACE[..], &[WITHOUT_SIMULATOR], &TEST_PROGRAMS].concat();
     // Only `cargo test` can select the unit tests without every other test program.
     let tests = messages(cargo().args(["test", "--no-run"]).args(&selection).args(UNIT_TESTS))?;
-    // That leaves the extension in `deps`. This puts it beside the executable.
+    // That leaves the extension among the dependencies. This puts it beside the executable.
     compile(&selection, &["--lib", "--bin=highwater"])?;
     store_messages(TEST_MESSAGES, &tests)
 }

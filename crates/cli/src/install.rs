@@ -9,8 +9,12 @@ use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+// Only a build that embeds the extension calls its macro.
+use highwater_built as _;
+
+/// The extension is a dependency, so cargo links it before it compiles the executable.
 #[cfg(embed_extension)]
-const EMBEDDED: Option<&[u8]> = Some(include_bytes!(env!("EXTENSION_FILE")));
+const EMBEDDED: Option<&[u8]> = Some(include_bytes!(highwater_built::extension_file!()));
 #[cfg(not(embed_extension))]
 const EMBEDDED: Option<&[u8]> = None;
 
@@ -41,7 +45,8 @@ pub fn extension(ExtensionCommand::Path { json }: &ExtensionCommand) -> Result<(
 
 /// Looks where a build, the tarball and the wheel put the library.
 fn find(bin: &Path, name: &str) -> Result<PathBuf> {
-    let mut folders = [".", "deps", "../lib", "../highwater_db"].map(|folder| bin.join(folder)).to_vec();
+    let mut folders = [".", "../lib", "../highwater_db"].map(|folder| bin.join(folder)).to_vec();
+    folders.extend(last_built_as_dependency(bin, name));
     for python in ["../lib", "../lib64"].iter().flat_map(|lib| fs::read_dir(bin.join(lib))).flatten().flatten() {
         folders.extend(["site-packages", "dist-packages"].map(|site| python.path().join(site).join("highwater_db")));
     }
@@ -49,6 +54,13 @@ fn find(bin: &Path, name: &str) -> Result<PathBuf> {
         let advice = "copy it there, or repeat `cargo install` with HIGHWATER_EMBED_EXTENSION=1";
         exit::with(Status::NotFound, format!("{name} is not in {} or in ../lib; {advice}", bin.display()))
     })
+}
+
+/// `cargo run` leaves the library in one of these folders, which has a hash of the build's settings in its path.
+fn last_built_as_dependency(bin: &Path, name: &str) -> Option<PathBuf> {
+    let folders = fs::read_dir(bin.join("build/highwater-sqlite")).ok()?.flatten().map(|it| it.path().join("out"));
+    let built = folders.filter_map(|folder| Some((folder.join(name).metadata().ok()?.modified().ok()?, folder)));
+    built.max().map(|(_, folder)| folder)
 }
 
 /// Writes the embedded library below `data`. Each build has its own directory, and the file is replaced by a rename,
@@ -80,6 +92,18 @@ pub fn man(directory: &Path) -> Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_newest_library_of_a_build_is_found() {
+        let bin = tempfile::tempdir().expect("a folder");
+        for (hash, age_s) in [("a", 60), ("b", 0), ("c", 120)] {
+            let folder = bin.path().join("build/highwater-sqlite").join(hash).join("out");
+            fs::create_dir_all(&folder).expect("created");
+            let time = std::time::SystemTime::now() - std::time::Duration::from_secs(age_s);
+            fs::File::create(folder.join("lib.so")).and_then(|file| file.set_modified(time)).expect("written");
+        }
+        assert!(find(bin.path(), "lib.so").expect("found").ends_with("b/out/lib.so"));
+    }
 
     #[test]
     fn an_unpacked_library_is_repaired_and_never_replaced_by_another_build() {

@@ -38,7 +38,7 @@ const PURE: [(&str, &[&str]); 11] = [
 ];
 
 /// From lowest to highest. A crate depends only on those listed before it.
-const LAYERS: [&str; 33] = [
+const LAYERS: [&str; 34] = [
     "highwater-api",
     "highwater-base",
     "highwater-disk",
@@ -67,6 +67,7 @@ const LAYERS: [&str; 33] = [
     "highwater-server",
     "highwater-sim",
     "highwater-allocator",
+    "highwater-built",
     "highwater-tiers",
     "highwater",
     "highwater-bench",

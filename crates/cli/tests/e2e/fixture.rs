@@ -65,10 +65,8 @@ pub fn script(name: &str) -> PathBuf {
 
 /// The extension, as cargo built it together with this program.
 pub fn extension() -> PathBuf {
-    let program = std::env::current_exe().expect("this program's path");
-    let name = format!("{}highwater_sqlite{}", std::env::consts::DLL_PREFIX, std::env::consts::DLL_SUFFIX);
-    let library = program.parent().expect("target/debug/deps").join(name);
-    assert!(library.is_file(), "{} is not there; run `cargo build -p highwater-sqlite`", library.display());
+    let library = PathBuf::from(highwater_built::extension_file!());
+    assert!(library.is_file(), "cargo has not built {}", library.display());
     library
 }
 

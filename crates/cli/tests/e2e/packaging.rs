@@ -121,7 +121,7 @@ fn the_container_file_builds_in_stages_and_runs_nothing_as_root() {
     let version = stages[0].split(':').nth(1).and_then(|tag| tag.split('-').next()).expect("a version");
     assert!(toolchain.contains(version), "the image builds with {version}, the tree with {toolchain}");
     assert_eq!(of("VOLUME"), ["/var/lib/highwater /var/lib/highwater-witness"]);
-    assert!(file.contains("--features s3") && file.contains("ca-certificates"));
+    assert!(file.contains("--features highwater/s3") && file.contains("ca-certificates"));
     assert_eq!(of("USER"), ["10001:10001"]);
     let words = |line: &str| -> Vec<String> {
         let list = line.split_once('[').map(|(_, list)| format!("[{list}")).expect("a list of words");

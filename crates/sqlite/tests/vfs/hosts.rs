@@ -11,11 +11,9 @@ use std::sync::Arc;
 const SHELL: &str = "/usr/bin/sqlite3";
 const PYTHON: &str = "/usr/bin/python3";
 
-/// The library beside the test program, as cargo builds it for the same run.
+/// The library, as cargo builds it for the same run.
 fn library() -> PathBuf {
-    let program = std::env::current_exe().expect("this program");
-    let folder = program.parent().expect("target/debug/deps");
-    folder.join(format!("{}highwater_sqlite{}", std::env::consts::DLL_PREFIX, std::env::consts::DLL_SUFFIX))
+    PathBuf::from(highwater_built::extension_file!())
 }
 
 /// A directory with a database that is bound to an unreachable stream.

@@ -2,7 +2,7 @@
 
 use super::closing::unseen;
 use super::directories::confirm;
-use super::gate::{Gated, line};
+use super::gate::{Gated, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{Running, insert};
@@ -12,6 +12,7 @@ use rusqlite::Connection;
 use rustix::process::Signal;
 use std::fs;
 use std::io::Write as _;
+use std::os::unix::fs::FileExt as _;
 
 const MAIN: &str = "data/main.db";
 const TENANT: &str = "data/tenant/a.db";
@@ -178,5 +179,100 @@ fn program_without_a_gate_is_stopped_by_its_next_commit_to_the_deleted_database(
     open.execute_batch(&insert(4)).unwrap();
     run.ends(1, "file_replaced");
     drop(open);
-    assert_eq!(place.sql("URL data/", TENANT, super::site::ROWS).ok(), "1,2\n");
+    assert_eq!(place.sql("URL data/", TENANT, super::site::ROWS).ok(), "1,2,3\n");
+}
+
+/// Regression: the open ones stopped the program, and the closed ones lacked that commit.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
+    type Deletion = fn(&Place);
+    let folder: Deletion = |place| fs::remove_dir_all(place.path("data/tenant")).unwrap();
+    let cases: [(&str, &str, Deletion, bool, bool); 8] = [
+        ("", "DELETE", |place| delete_files(place, &[""]), true, true),
+        ("--files", "DELETE", |place| delete_files(place, &[""]), true, false),
+        ("", "TRUNCATE", |place| delete_files(place, &[""]), true, false),
+        ("", "DELETE", folder, false, false),
+        ("", "WAL", |place| delete_files(place, &["", "-wal", "-shm"]), true, true),
+        ("--files", "WAL", |place| delete_files(place, &["-wal", "-shm", ""]), true, true),
+        ("", "WAL", folder, true, false),
+        ("", "WAL", folder, false, false),
+    ];
+    for (case, (flags, mode, delete, stays_open, is_replaced)) in cases.into_iter().enumerate() {
+        let (place, gated, open) = with_open_tenant(flags, mode);
+        let open = unseen(&gated, || {
+            open.execute_batch(&insert(3)).unwrap();
+            let open = stays_open.then_some(open);
+            delete(&place);
+            if is_replaced {
+                create(&place, TENANT, 7);
+            }
+            open
+        });
+        confirm(&gated);
+        let last = place.run("db restore --detached URL/tenant/a.db last.db --json").json()["commit"].as_u64().unwrap();
+        let commit = last - u64::from(is_replaced);
+        assert_eq!(place.restored(&format!("URL/tenant/a.db --commit {commit}")), "1,2,3", "case {case}");
+        assert_eq!(place.restored("URL/tenant/a.db"), if is_replaced { "7" } else { "1,2,3" });
+        drop(open);
+        confirm(&gated);
+        gated.capture.stop();
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn transaction_that_outlasts_the_deletion_of_its_database_is_stored() {
+    for (mode, suffixes) in [("DELETE", &[""][..]), ("WAL", &["-wal", "-shm", ""])] {
+        let (place, gated, open) = with_open_tenant("", mode);
+        open.execute_batch(&format!("BEGIN; {}", insert(3))).unwrap();
+        confirm(&gated);
+        unseen(&gated, || {
+            delete_files(&place, suffixes);
+            open.execute_batch("COMMIT").unwrap();
+            drop(open);
+        });
+        confirm(&gated);
+        assert_eq!(place.restored("URL/tenant/a.db"), "1,2,3", "{mode}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_that_another_database_has_used_is_not_read_for_the_deleted_one() {
+    let (place, gated, open) = with_open_tenant("", "WAL");
+    create(&place, "other.db", 7);
+    unseen(&gated, || {
+        open.execute_batch(&insert(3)).unwrap();
+        fs::rename(place.path("other.db"), place.path(TENANT)).unwrap();
+        stock_write(&place.path(TENANT), &insert(8));
+        delete_files(&place, &[""]);
+    });
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.restored("URL/tenant/a.db"), "1,2");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn pages_of_a_killed_writer_are_not_stored_after_a_deletion() {
+    const LARGE: &str = "CREATE TABLE large AS \
+        WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 200) SELECT randomblob(1000) AS bytes FROM n";
+    const SPILL: &str = "PRAGMA cache_size = 2; BEGIN; UPDATE t SET n = 0; UPDATE large SET bytes = randomblob(1000)";
+    for suffixes in [["-journal", ""], ["", "-journal"]] {
+        let (place, mut gated, open) = with_open_tenant("", "DELETE");
+        open.execute_batch(LARGE).unwrap();
+        confirm(&gated);
+        unseen(&gated, || {
+            open.execute_batch(SPILL).unwrap();
+            let torn = fs::read(place.path(TENANT)).unwrap();
+            let other = fs::File::options().write(true).open(place.path(TENANT)).unwrap();
+            delete_files(&place, &suffixes);
+            drop(open);
+            // As if the writer had been killed before it could roll back.
+            other.write_all_at(&torn, 0).unwrap();
+        });
+        drop(line(&respond(&gated)));
+        gated.capture.wait_for("its stream may lack a commit");
+        assert_eq!(place.restored("URL/tenant/a.db"), "1,2", "{suffixes:?}");
+    }
 }

@@ -7,7 +7,7 @@ use crate::formats::record::{is_zero, lock_page, page_hash};
 use crate::formats::wal_format::{Chain, read_page};
 use crate::frontend::capture::context::{Context, Result};
 use crate::frontend::capture::platform::os::Identity;
-use crate::frontend::capture::source::{Changes, Snapshot, Source, Span, Target as _};
+use crate::frontend::capture::source::{Changes, Snapshot, Source, Span, Target as _, View};
 use crate::local::bind::fresh::empty_page;
 use crate::local::engine::PageNumber;
 use highwater_client::code::Code;
@@ -56,6 +56,18 @@ impl Image {
             stage.put(0, &mut empty_page(page_size, 0))?;
         }
         Ok(Some(Self { staged: stage.pages, ..Self::equal_to(stage.base, source, snapshot) }))
+    }
+
+    /// The same for a source that was deleted.
+    pub fn take_deleted(source: &Arc<Source>, mut stage: Stage<'_>) -> Result<Self> {
+        let context = stage.context;
+        let snapshot = source.compare_deleted(&mut stage).map_err(|error| context.unreadable(error))?;
+        // No event has shown whether its last writer was killed.
+        let View { page_size, pages, .. } = snapshot.view;
+        if check_structure(context, page_size, pages, &mut |number, page| snapshot.view.read(number, page))?.is_none() {
+            return Err(context.error(Code::Io, "is damaged"));
+        }
+        Ok(Self { staged: stage.pages, ..Self::equal_to(stage.base, source, snapshot) })
     }
 
     pub fn equal_to(base: Base, source: &Arc<Source>, snapshot: Snapshot) -> Self {

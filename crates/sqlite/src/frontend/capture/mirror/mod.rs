@@ -303,11 +303,15 @@ impl Mirror {
         Base { file: self.engine.database(), page_size: self.engine.page_size(), at: self.engine.last_commit() }
     }
 
-    /// `None` if the source holds no commit.
-    pub fn compare(&self, source: &Arc<Source>) -> Result<Option<Image>> {
+    pub fn stage(&self) -> Stage<'_> {
         let mut stage = Stage::new(&self.context, self.base());
         stage.open_mirror = Some(self);
-        let (image, page_size) = (Image::take(source, stage)?, self.engine.page_size());
+        stage
+    }
+
+    /// `None` if the source holds no commit.
+    pub fn compare(&self, source: &Arc<Source>) -> Result<Option<Image>> {
+        let (image, page_size) = (Image::take(source, self.stage())?, self.engine.page_size());
         if image.as_ref().is_some_and(|image| image.page_size != page_size) {
             let text = format!("does not fit its stream. VACUUM it with PRAGMA page_size={page_size}, or rename it");
             return Err(self.context.error(Code::PageSize, text));

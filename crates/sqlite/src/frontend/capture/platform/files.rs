@@ -72,6 +72,16 @@ impl Files for OsFiles {
         false
     }
 
+    #[cfg(target_os = "linux")]
+    fn watches_inode(&self, file: Identity) -> bool {
+        self.subscription.as_ref().is_some_and(|subscription| subscription.watched_inode == Some(file))
+    }
+
+    #[cfg(not(target_os = "linux"))]
+    fn watches_inode(&self, _: Identity) -> bool {
+        false
+    }
+
     fn signal(&self) -> &Signal {
         &self.signal
     }

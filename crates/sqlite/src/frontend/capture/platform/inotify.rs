@@ -23,6 +23,9 @@ use std::sync::{Arc, LazyLock, Mutex};
 /// Writes gather for this long, so that a busy program does not pay for a wake-up with each.
 const GATHERING: Timespec = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
 
+/// Stands for the database's inode in the table of names, where no file can have it.
+const INODE: &[u8] = b"/";
+
 static HUB: LazyLock<Option<Arc<Hub>>> = LazyLock::new(|| {
     let instance = || inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).ok();
     let hub = Arc::new(Hub { events: instance()?, creations: instance()?, table: Mutex::default() });
@@ -60,6 +63,7 @@ pub(super) struct Subscription {
     /// The subscription's entries in the table of names.
     entries: Vec<(i32, Vec<u8>)>,
     creation_watch: i32,
+    pub watched_inode: Option<Identity>,
 }
 
 impl Subscription {
@@ -79,6 +83,10 @@ impl Subscription {
         if is_mounted_alone {
             entries.push((inotify::add_watch(&hub.events, database, writes | WatchFlags::MASK_ADD).ok()?, Vec::new()));
         }
+        let inode_watch =
+            inotify::add_watch(&hub.events, database, WatchFlags::CLOSE_WRITE | WatchFlags::MASK_ADD).ok();
+        entries.extend(inode_watch.map(|watch| (watch, INODE.to_vec())));
+        let watched_inode = file.filter(|_| inode_watch.is_some() && Identity::at(database) == file);
         table.last_id += 1;
         let id = table.last_id;
         for (watch, name) in entries.clone() {
@@ -87,7 +95,7 @@ impl Subscription {
         table
             .subscribers
             .insert(id, Subscriber { database: database.to_owned(), file, catcher: Catcher::default(), signal });
-        Some(Self { hub, id, entries, creation_watch })
+        Some(Self { hub, id, entries, creation_watch, watched_inode })
     }
 
     pub fn events(&self) -> io::Result<Vec<Event>> {
@@ -215,6 +223,9 @@ impl Table {
             for ids in names.values() {
                 note(ids, Event::Removed(Part::Database));
             }
+        }
+        if let (Some(ids), ReadFlags::CLOSE_WRITE) = (names.get(INODE), event.events()) {
+            note(ids, Event::InodeClosed);
         }
         let meaning = match event.events() {
             ReadFlags::CREATE | ReadFlags::MOVED_TO => Event::Created,

@@ -45,6 +45,8 @@ pub(crate) enum Event {
     Written(Part),
     /// A descriptor that could write was closed.
     Closed(Part),
+    /// The same for the database file under any name or none, if [`Files::watches_inode`].
+    InodeClosed,
     Removed(Part),
     /// Events were lost, and these files exist now.
     Found(Logs),
@@ -90,6 +92,8 @@ pub(crate) trait Files: Send + Sync {
     fn distrust_events(&self);
     /// Whether the system reports changes at all.
     fn has_events(&self) -> bool;
+    /// Whether each close of this file is reported even after its deletion.
+    fn watches_inode(&self, file: Identity) -> bool;
     /// Is raised when events arrive.
     fn signal(&self) -> &Signal;
     /// Makes each open of the file for writing wait in the kernel until the result is dropped. Unlike one of SQLite's

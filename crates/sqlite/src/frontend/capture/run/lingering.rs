@@ -4,8 +4,8 @@
 //! mistake, which the next commit shows. So the capture neither stops the program nor leaves until one of the two happens,
 //! or until a new file takes the name.
 //!
-//! Capture cannot read a commit that it lacks at the deletion. Behind a gate, that stops the program, because a response
-//! would otherwise confirm the commit.
+//! The worker logs the commits before the deletion. If it cannot read them, a gate stops the program, because a response
+//! would otherwise confirm them.
 
 use super::handle::Capture;
 use super::queue::Queue;
@@ -81,7 +81,9 @@ impl Capture {
     pub(super) fn local_progress(&self, queue: &Queue) -> Progress {
         let progress = queue.machine.progress();
         if progress.is_stopped && self.final_mark(queue).is_some() && self.is_missing() {
-            return Progress { logged_ticket: u64::MAX, is_stopped: false, ..progress };
+            // Its last commits were logged without the machine.
+            let logged_lsn = self.logged_commit();
+            return Progress { logged_ticket: u64::MAX, logged_lsn, is_stopped: false, ..progress };
         }
         progress
     }

@@ -196,6 +196,11 @@ impl Queue {
         Evidence::Explained
     }
 
+    /// For a source that has ended. The frames are the caller's to log.
+    pub fn take_queued(&mut self) -> Vec<Span> {
+        std::mem::take(&mut self.spans)
+    }
+
     /// Every page that the program may have written since the last job.
     pub fn written_pages(&self, source: &Source) -> Changes {
         let mut changes = source.written_pages();
@@ -217,6 +222,10 @@ impl Queue {
 }
 
 impl Taken {
+    pub fn new(source: Arc<Source>, spans: Vec<Span>) -> Self {
+        Self { source, spans }
+    }
+
     /// Logs each transaction as one commit.
     pub fn log(mut self, mirror: &Mirror) -> Result<Outcome, AppendFailed> {
         if !self.spans.is_empty() {

@@ -1,6 +1,7 @@
 //! The thread that runs the state machine's jobs.
 
 mod comparing;
+mod deletion;
 mod opening;
 
 pub use comparing::full_comparisons;
@@ -30,8 +31,6 @@ use std::time::{Duration, Instant};
 
 /// The longest sleep, which also keeps a deadline of "never" within the clock's range.
 const SLEEP_MS_MAX: u64 = 60_000;
-/// A program that deletes a folder may take this long from a `-wal` to its database.
-const DELETION_GAP: Duration = Duration::from_millis(100);
 const REPLACEMENT_POLL: Duration = Duration::from_millis(200);
 
 const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothing more is replicated and the gate \
@@ -76,6 +75,8 @@ pub(crate) struct Worker {
     saved_overwritten: bool,
     /// `db status` shows the saved one, so the worker must not sleep before it has saved the current one.
     is_saved_condition_stale: bool,
+    /// It has stopped between two jobs, and after the check of its source, so its mirror can take further commits.
+    has_stopped_in_order: bool,
     /// The source as the start found it, if that did not read it.
     pub unchecked: Option<Image>,
 }
@@ -101,6 +102,7 @@ impl Worker {
             saved_condition: None,
             saved_overwritten: false,
             is_saved_condition_stale: false,
+            has_stopped_in_order: false,
             unchecked: None,
         }
     }
@@ -153,11 +155,6 @@ impl Worker {
     }
 
     fn end(&self, result: Result<()>) -> Result<()> {
-        // If the database follows its `-wal`, no response needs a reset, and no state may be written into its folder.
-        if self.context.root().is_some() && self.ending() == Some(Ending::WalLost) {
-            std::thread::sleep(DELETION_GAP);
-            lock(&self.shared.queue).poll(Depth::Thorough);
-        }
         let mut queue = lock(&self.shared.queue);
         queue.step(Input::Stop);
         follower::stop(&mut queue);
@@ -178,6 +175,7 @@ impl Worker {
             self.save_stop(&error);
         }
         drop(self.shared.work.wait_while(lock(&self.shared.queue), |queue| !queue.machine.is_finishing()));
+        self.log_commits_since_deletion();
         Err(error)
     }
 
@@ -215,6 +213,15 @@ impl Worker {
 
     fn capture(&mut self) -> Result<()> {
         self.check_source()?;
+        let result = self.run_jobs();
+        if result.is_err() {
+            self.has_stopped_in_order = true;
+            self.log_commits_before_deletion();
+        }
+        result
+    }
+
+    fn run_jobs(&mut self) -> Result<()> {
         while self.await_deadline() {
             let Some((job, taken)) = self.next_job()? else { continue };
             match self.perform(job, taken) {
@@ -231,7 +238,10 @@ impl Worker {
     fn fail(&mut self, error: CaptureError) -> Result<()> {
         // A replaced file or a stopped mirror is the better explanation.
         lock(&self.shared.queue).poll(Depth::Thorough);
-        self.require_running()?;
+        if let Err(reason) = self.require_running() {
+            lock(&self.shared.queue).step(Input::Done(Outcome::Failed { is_temporary: true }));
+            return Err(reason);
+        }
         let mut queue = lock(&self.shared.queue);
         let outlasts_refusals = self.context.setup.as_ref().is_some_and(|setup| setup.outlasts_refusals);
         queue.has_lost_folder = self.context.root().is_some() && is_interference(&error);
@@ -302,8 +312,11 @@ impl Worker {
             (Job::Exclude, _) => unreachable!("the machine does not run this job"),
             (Job::End, None) => Ok(Outcome::Succeeded),
             (_, None) => unreachable!("{job:?} follows a successful open"),
-            (Job::Log, Some((mirror, _))) => {
-                self.require_in_place()?;
+            (Job::Log, Some((mirror, source))) => {
+                // Frames that were queued before a deletion are the first of its last commits.
+                if !self.is_deleted_member(&source) {
+                    self.require_in_place()?;
+                }
                 taken.expect("the job has frames").log(mirror).map_err(|failed| mirror.error(failed))
             }
             (Job::Compare(_), Some((mirror, source))) => self.compare(mirror, &source),

@@ -274,18 +274,8 @@ impl Comparison<'_> {
             return Ok(None);
         }
         let group = (self.target.begin(view, unread.needs_scan())? / view.page_size).max(1);
-        let offset = |number: PageNumber| u64::from(number - 1) * u64::from(view.page_size);
         if unread.needs_scan() {
-            let mut block = Vec::new();
-            for first in (1..=view.pages).step_by((BLOCK_BYTES / view.page_size) as usize) {
-                if first > 1 && self.source.poll(Depth::Quick)?.state.needs_scan() {
-                    break;
-                }
-                let pages = (view.pages - first + 1).min(BLOCK_BYTES / view.page_size).next_multiple_of(group);
-                block.resize((pages * view.page_size) as usize, 0);
-                view.read(first, &mut block)?;
-                self.target.put(offset(first), &mut block)?;
-            }
+            put_pages(view, group, self.target, || Ok(!self.source.poll(Depth::Quick)?.state.needs_scan()))?;
             return Ok(None);
         }
         let mut wanted = unread.pages.clone();
@@ -311,9 +301,29 @@ impl Comparison<'_> {
         let mut block = vec![0; (group * view.page_size) as usize];
         for &first in &firsts {
             view.read(first, &mut block)?;
-            self.target.put(offset(first), &mut block)?;
+            self.target.put(view.offset(first), &mut block)?;
         }
         self.pages_read = Some(firsts.len());
         Ok(Some(firsts.into_iter().flat_map(|first| first..first + group).collect()))
     }
+}
+
+/// Gives `target` every page, in blocks of a multiple of `group` pages, for as long as that `is_useful`.
+pub(super) fn put_pages(
+    view: &View,
+    group: u32,
+    target: &mut dyn Target,
+    is_useful: impl Fn() -> Result<bool, ReadError>,
+) -> Result<(), ReadError> {
+    let mut block = Vec::new();
+    for first in (1..=view.pages).step_by((BLOCK_BYTES / view.page_size) as usize) {
+        if first > 1 && !is_useful()? {
+            break;
+        }
+        let pages = (view.pages - first + 1).min(BLOCK_BYTES / view.page_size).next_multiple_of(group);
+        block.resize((pages * view.page_size) as usize, 0);
+        view.read(first, &mut block)?;
+        target.put(view.offset(first), &mut block)?;
+    }
+    Ok(())
 }

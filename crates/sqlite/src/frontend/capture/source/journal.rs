@@ -45,6 +45,8 @@ pub(super) struct Journal {
     pub has_written: bool,
     /// The journal's writer has closed it, so the journal explains no further write.
     pub is_closed: bool,
+    /// Its writer may have died: the database was closed since its last write, or an earlier writer has closed this file.
+    may_be_abandoned: bool,
     /// The change counter cannot show a reuse of this journal, because its earlier value is not certain.
     /// The doubt ends once its first transaction's nonce is known.
     is_in_doubt: bool,
@@ -60,14 +62,15 @@ impl Journal {
     }
 
     /// Only a transaction that spills, or a further one, writes the journal after the database file.
-    pub fn note_write(&self, state: &mut State) {
+    pub fn note_write(&mut self, state: &mut State) {
+        self.may_be_abandoned |= self.is_closed;
         if self.has_written && self.is_in_doubt {
             state.miss();
         }
     }
 
     pub fn found(file: Arc<dyn Handle>, has_written: bool) -> Self {
-        Self { file: Some(file), has_written, ..Self::default() }
+        Self { file: Some(file), has_written, may_be_abandoned: true, ..Self::default() }
     }
 
     fn nonce(&self) -> io::Result<Option<u32>> {
@@ -108,6 +111,28 @@ impl Journal {
         }
         self.usage = usage;
         Ok(())
+    }
+
+    pub fn note_database_close(&mut self) {
+        self.may_be_abandoned = true;
+    }
+
+    pub fn note_database_write(&mut self) {
+        self.may_be_abandoned = self.is_closed;
+    }
+
+    /// Whether the database file is certain to need this deleted journal no more. A writer closes it and then deletes it,
+    /// while it keeps the database open.
+    pub fn has_ended_whole(&self, sees_closes: bool) -> io::Result<bool> {
+        let is_orderly = sees_closes && !self.may_be_abandoned;
+        Ok(self.is_closed && (is_orderly || !self.may_be_needed()?))
+    }
+
+    /// Whether it may have a transaction that is running, or that a recovery would undo.
+    pub fn may_be_needed(&self) -> io::Result<bool> {
+        let Some(file) = &self.file else { return Ok(true) };
+        // The writer first, because it may make the journal hot just before it dies.
+        Ok(file.has_writer() || has_header(&**file)?)
     }
 
     /// The changes of a deleted journal, if it has any. `counter` is the change counter before them.

@@ -4,7 +4,9 @@
 //! when frames alone cannot continue. Every system call goes through [`Files`].
 
 mod comparison;
+mod deleted;
 mod elsewhere;
+mod ending;
 mod frames;
 mod index;
 mod journal;
@@ -168,7 +170,14 @@ impl Source {
         if unsynced.database {
             self.database.sync_data()?;
         }
-        if unsynced.directory { self.files.sync_directory() } else { Ok(()) }
+        if !unsynced.directory {
+            return Ok(());
+        }
+        match self.files.sync_directory() {
+            // The folder was deleted with the database.
+            Err(error) if error.kind() == io::ErrorKind::NotFound && self.database.is_deleted() => Ok(()),
+            synced => synced,
+        }
     }
 
     /// The same for a snapshot. Deleting or clearing a journal is what commits in rollback mode.

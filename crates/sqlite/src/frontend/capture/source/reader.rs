@@ -42,18 +42,21 @@ struct Baseline {
 
 /// The last event, as far as that matters for the next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Last {
+pub(super) enum Last {
     /// The database was closed, or has had no event.
     Closed,
+    WalClosed,
     WalRemoved,
     DatabaseWritten,
     Other,
 }
 
 /// A deleted `-wal` that a process still has open.
-struct Orphan {
-    wal: Wal,
+pub(super) struct Orphan {
+    pub wal: Wal,
     bytes: u64,
+    /// The database has gone on with another `-wal`.
+    pub is_outdated: bool,
 }
 
 /// What a power loss could still take from the source, besides the frames of its `-wal`.
@@ -73,8 +76,8 @@ pub(crate) struct Reader {
     pub(super) journal: Option<Journal>,
     shm: Option<Arc<dyn Handle>>,
     /// The `-shm` exists, even if it could not be opened.
-    has_shm: bool,
-    orphans: Vec<Orphan>,
+    pub(super) has_shm: bool,
+    pub(super) orphans: Vec<Orphan>,
     /// The change counter that the deleted journals have led to.
     pub(super) counter: u32,
     /// The change counter's value when a state was last logged.
@@ -111,10 +114,12 @@ pub(crate) struct Reader {
     /// A program has opened the database.
     pub was_used: bool,
     /// A connection has followed the end.
-    was_reopened: bool,
+    pub(super) was_reopened: bool,
+    /// Another file has taken the name, and later events are that file's.
+    pub(super) has_successor: bool,
     /// The count of commits when the file was found to have left its name.
     pub mark_at_departure: Option<Mark>,
-    last: Last,
+    pub(super) last: Last,
     /// No event has reported a write since this stamp.
     quiet_stamp: Option<Stamp>,
     /// Events have shown every write before this stamp.
@@ -154,6 +159,7 @@ impl Reader {
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
             was_reopened: false,
+            has_successor: false,
             mark_at_departure: None,
             last: Last::Closed,
             quiet_stamp: None,
@@ -231,10 +237,13 @@ impl Reader {
         for orphan in std::mem::take(&mut self.orphans) {
             // First, so that a write just before the close is seen.
             let is_open = orphan.wal.is_open()?;
-            if orphan.wal.has_grown(orphan.bytes)? {
+            let has_grown = orphan.wal.has_grown(orphan.bytes)?;
+            if has_grown {
                 self.state.end(Ending::WalLost);
                 self.was_reopened = true;
-            } else if is_open {
+            }
+            // Its commits are read if the database is deleted too.
+            if is_open || has_grown {
                 self.orphans.push(orphan);
             }
         }
@@ -256,7 +265,7 @@ impl Reader {
     }
 
     /// What the name holds. If the program has closed its folder to this user, events still show each change of a name.
-    fn version(&self, part: Part) -> io::Result<Option<Version>> {
+    pub(super) fn version(&self, part: Part) -> io::Result<Option<Version>> {
         match self.files.version(part) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied && self.files.has_events() => {
                 let file = match part {
@@ -283,9 +292,20 @@ impl Reader {
     }
 
     fn with_wal(&mut self, action: impl FnOnce(&mut Wal, &mut Pass<'_>) -> io::Result<()>) -> io::Result<()> {
+        let Some(mut wal) = self.wal.take() else { return Ok(()) };
+        let result = self.pass_over(&mut wal, action);
+        self.wal = Some(wal);
+        result
+    }
+
+    pub(super) fn pass_over(
+        &mut self,
+        wal: &mut Wal,
+        action: impl FnOnce(&mut Wal, &mut Pass<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
         let span_bytes_max = self.copy_bytes_left() / 2;
-        let Self { wal: Some(wal), files, database, state, .. } = self else { return Ok(()) };
-        if state.ending().is_some() {
+        let Self { files, database, state, .. } = self;
+        if !state.takes_frames() {
             return Ok(());
         }
         let salt = wal.index.salt;
@@ -297,9 +317,14 @@ impl Reader {
 
     fn absorb(&mut self, events: Vec<Event>) -> io::Result<()> {
         for event in events {
+            if let Event::InodeClosed = event {
+                self.journal.iter_mut().for_each(Journal::note_database_close);
+                continue;
+            }
             let last = match event {
                 Event::Closed(Part::Database) => Last::Closed,
                 Event::Written(Part::Database) => Last::DatabaseWritten,
+                Event::Closed(Part::Wal) => Last::WalClosed,
                 Event::Removed(Part::Wal) => Last::WalRemoved,
                 Event::Opened(..) | Event::Found(_) | Event::Removed(_) => self.last,
                 _ => Last::Other,
@@ -319,16 +344,20 @@ impl Reader {
             if ends_copy && self.stray_writer.is_open() {
                 self.stray_writer = StrayWriter::Done;
             }
+            let is_new_database = matches!(event, Event::Created(Part::Database));
             match self.state.ending() {
                 None => self.apply(event)?,
-                Some(_) => self.apply_after_end(&event)?,
+                Some(_) => self.apply_after_end(event)?,
+            }
+            if is_new_database && self.state.ending().is_some() {
+                self.note_successor();
             }
             self.last = last;
         }
         Ok(())
     }
 
-    fn apply(&mut self, event: Event) -> io::Result<()> {
+    pub(super) fn apply(&mut self, event: Event) -> io::Result<()> {
         match event {
             Event::Found(logs) => self.resume(logs)?,
             // The file is back, or the rename that brought it is reported after its open.
@@ -340,6 +369,7 @@ impl Reader {
                 if self.wal.is_some() {
                     self.state.miss();
                 }
+                self.orphans.iter_mut().for_each(|orphan| orphan.is_outdated = true);
                 self.wal = Some(Wal::created(self.shm.clone()));
             }
             Event::Written(Part::Wal) => {
@@ -374,28 +404,6 @@ impl Reader {
         Ok(())
     }
 
-    /// A careful restore deletes the `-wal` of a closed database, and then replaces the file.
-    fn apply_after_end(&mut self, event: &Event) -> io::Result<()> {
-        match event {
-            Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.is_wal_open()?),
-            Event::Created(Part::Wal | Part::Journal) => self.was_reopened = true,
-            Event::Written(Part::Database)
-                if !self.was_reopened && matches!(self.last, Last::WalRemoved | Last::Closed) =>
-            {
-                self.state.end(Ending::Overwritten { was_open: self.is_wal_open()? });
-            }
-            _ => {}
-        }
-        Ok(())
-    }
-
-    /// Whether the `-wal` was deleted from a database that has been closed ever since.
-    pub fn awaits_replacement(&self) -> bool {
-        // A descriptor alone is no connection, since a child inherits it. A commit through it sets `was_reopened`.
-        let is_attached = self.wals().any(|wal| wal.is_attached().unwrap_or(true));
-        self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !is_attached
-    }
-
     pub(super) fn wals(&self) -> impl Iterator<Item = &Wal> {
         self.wal.iter().chain(self.orphans.iter().map(|orphan| &orphan.wal))
     }
@@ -404,25 +412,9 @@ impl Reader {
         Ok(self.version(Part::Database)?.is_some_and(|version| version.identity == self.database.id()))
     }
 
-    fn is_wal_open(&self) -> io::Result<bool> {
-        self.wals().try_fold(false, |is_open, wal| Ok(is_open || wal.is_open()?))
-    }
-
-    fn may_be_open(&self) -> io::Result<bool> {
-        Ok(matches!(self.last, Last::DatabaseWritten | Last::Other) || self.is_wal_open()?)
-    }
-
     /// The count after the commits that have been read.
     pub fn mark(&self) -> Mark {
         Mark::of_read(self.wals().next(), self.logged_counter)
-    }
-
-    fn leave(&mut self, was_open: bool) {
-        if self.mark_at_departure.is_none() {
-            let mark = Mark::current(self.wals().next(), &*self.database);
-            self.mark_at_departure = Some(mark.unwrap_or(Mark::Unknown));
-        }
-        self.state.end(Ending::Left { was_open });
     }
 
     /// Gives a write to the database file to the log that covers it. Returns `false` if there is none.
@@ -432,6 +424,7 @@ impl Reader {
             (Some(wal), _) if wal.is_used => wal.activity.has_written_database = true,
             (_, Some(journal)) => {
                 journal.has_written = true;
+                journal.note_database_write();
                 self.is_wal_mode = false;
                 if journal.is_closed {
                     self.state.miss();
@@ -475,6 +468,7 @@ impl Reader {
 
     fn note_close(&mut self) -> io::Result<()> {
         self.database_closes += 1;
+        self.journal.iter_mut().for_each(Journal::note_database_close);
         let Some(wal) = &mut self.wal else { return Ok(()) };
         wal.activity.has_closed_database = true;
         // A connection closes its `-wal` between its last write and this close. A copy over the file does not.
@@ -517,14 +511,21 @@ impl Reader {
         if self.copy_bytes_left() < COPY_BYTES_MIN && self.wal.as_ref().is_some_and(|wal| wal.is_used) {
             self.state.change(&Changes::default());
         }
+        let Some(wal) = &self.wal else { return Ok(()) };
         let is_close = self.shm.is_none();
+        // Before the last read, which then has every commit of a connection that has closed.
+        let is_attached = wal.is_attached()?;
+        let is_orphan = wal.file.as_ref().is_some_and(|file| file.has_writer() || (is_close && is_attached));
         self.with_wal(|wal, pass| wal.end(is_close, pass))?;
         let Some(wal) = self.wal.take() else { return Ok(()) };
+        // SQLite closes it first. Otherwise a connection can go on, and only an orphan with a wal-index shows its commits.
+        let is_hidden = wal.file.is_none() || wal.shm.is_none() || (is_attached && !is_orphan);
+        if self.last != Last::WalClosed && (is_hidden || wal.relies_on_events()) {
+            self.state.change(&Changes { has_miss: wal.relies_on_events(), ..Changes::torn() });
+        }
         self.unsynced.database |= wal.is_used;
-        if let Some(file) = &wal.file
-            && (file.has_writer() || (is_close && wal.is_attached()?))
-        {
-            self.orphans.push(Orphan { bytes: file.length()?, wal });
+        if let Some(file) = wal.file.as_ref().filter(|_| is_orphan) {
+            self.orphans.push(Orphan { bytes: file.length()?, wal, is_outdated: false });
         }
         Ok(())
     }
@@ -532,6 +533,10 @@ impl Reader {
     fn end_journal(&mut self) -> io::Result<()> {
         let Some(journal) = self.journal.take() else { return Ok(()) };
         self.journal_deletions += 1;
+        let sees_closes = self.state.ending().is_none() || self.files.watches_inode(self.database.id());
+        if !journal.has_ended_whole(sees_closes)? {
+            self.state.change(&Changes::torn());
+        }
         let Some(mut changes) = journal.end(self.counter)? else { return Ok(()) };
         self.counter = self.counter.wrapping_add(1);
         self.is_counter_checked = false;
@@ -549,10 +554,11 @@ impl Reader {
         let has_changed = self.baseline.as_ref().is_none_or(|old| old.stamp != stamp || !old.is_settled);
         if stamp.version.map(|version| version.identity) != Some(self.database.id()) {
             self.leave(true);
+            self.state.drop_rest();
             return Ok(());
         }
         if has_changed {
-            self.state.miss();
+            self.state.change(&Changes { has_miss: true, ..Changes::torn() });
             self.note_hidden_write();
         }
         let id = |file: Option<&Arc<dyn Handle>>| file.map(|file| file.id());

@@ -9,8 +9,13 @@ pub(crate) enum State {
     Following(Vec<Span>),
     /// Only a comparison can continue.
     Changed(Changes),
-    /// Nothing more may be logged.
-    Ended(Ending),
+    /// Capture cannot continue.
+    Ended {
+        ending: Ending,
+        /// What is still to be logged, in one of the other two states. `None` if it may not be this database's. It is
+        /// read only if the file was deleted.
+        rest: Option<Box<State>>,
+    },
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -58,6 +63,8 @@ pub(crate) struct Changes {
     /// SQLite may have written pages that no log names.
     pub has_miss: bool,
     pub stray: Stray,
+    /// A log may have been deleted while it was still needed, as by `rm -r`.
+    pub may_be_torn: bool,
 }
 
 impl Changes {
@@ -82,6 +89,14 @@ impl Changes {
         changes
     }
 
+    pub fn torn() -> Self {
+        Self { may_be_torn: true, ..Self::default() }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.pages.is_empty() && self.size_min.is_none() && !self.needs_scan() && !self.may_be_torn
+    }
+
     /// Whether any page may differ.
     pub fn needs_scan(&self) -> bool {
         self.has_miss || self.stray != Stray::None
@@ -100,6 +115,7 @@ impl Changes {
         self.size_min = self.size_min.into_iter().chain(other.size_min).min();
         self.has_miss |= other.has_miss;
         self.stray = self.stray.max(other.stray);
+        self.may_be_torn |= other.may_be_torn;
     }
 }
 
@@ -107,6 +123,7 @@ impl State {
     pub fn push(&mut self, span: Span) {
         match self {
             Self::Following(spans) => spans.push(span),
+            Self::Ended { rest: Some(rest), .. } => rest.push(span),
             _ => self.change(&Changes::of_spans([&span])),
         }
     }
@@ -116,8 +133,10 @@ impl State {
         if let Self::Following(spans) = self {
             *self = Self::Changed(Changes::of_spans(&*spans));
         }
-        if let Self::Changed(changes) = self {
-            changes.add(more);
+        match self {
+            Self::Changed(changes) => changes.add(more),
+            Self::Ended { rest: Some(rest), .. } => rest.change(more),
+            _ => {}
         }
     }
 
@@ -127,13 +146,36 @@ impl State {
 
     /// The first reason stays. Only a lost `-wal` can turn out to be the first step of a replacement.
     pub fn end(&mut self, ending: Ending) {
-        if self.ending().is_none_or(|earlier| earlier == Ending::WalLost) {
-            *self = Self::Ended(ending);
+        match self {
+            Self::Ended { ending: earlier @ Ending::WalLost, .. } => *earlier = ending,
+            Self::Ended { .. } => {}
+            _ => {
+                let rest = std::mem::replace(self, Self::Following(Vec::new()));
+                *self = Self::Ended { ending, rest: Some(Box::new(rest)) };
+            }
+        }
+        if matches!(ending, Ending::Overwritten { .. }) {
+            self.drop_rest();
         }
     }
 
     pub fn ending(&self) -> Option<Ending> {
-        if let Self::Ended(ending) = self { Some(*ending) } else { None }
+        if let Self::Ended { ending, .. } = self { Some(*ending) } else { None }
+    }
+
+    pub fn rest(&mut self) -> Option<&mut Self> {
+        if let Self::Ended { rest, .. } = self { rest.as_deref_mut() } else { None }
+    }
+
+    pub fn drop_rest(&mut self) {
+        if let Self::Ended { rest, .. } = self {
+            *rest = None;
+        }
+    }
+
+    /// Whether frames that are read now could still be logged.
+    pub fn takes_frames(&self) -> bool {
+        !matches!(self, Self::Ended { rest: None, .. })
     }
 
     pub fn needs_scan(&self) -> bool {
@@ -141,7 +183,11 @@ impl State {
     }
 
     pub fn spans(&self) -> &[Span] {
-        if let Self::Following(spans) = self { spans } else { &[] }
+        match self {
+            Self::Following(spans) => spans,
+            Self::Ended { rest: Some(rest), .. } => rest.spans(),
+            _ => &[],
+        }
     }
 
     /// Whether no waiting frame needs to stay in the `-wal`.
@@ -153,7 +199,7 @@ impl State {
         match self {
             Self::Following(spans) => Changes::of_spans(spans),
             Self::Changed(changes) => changes.clone(),
-            Self::Ended(_) => Changes::miss(),
+            Self::Ended { .. } => Changes::miss(),
         }
     }
 

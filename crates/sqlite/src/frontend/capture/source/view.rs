@@ -111,6 +111,10 @@ impl View {
         Ok(Some((trunk, free_leaves(&self.page(trunk)?, self.pages).into_iter().collect())))
     }
 
+    pub(super) fn offset(&self, number: PageNumber) -> u64 {
+        u64::from(number - 1) * u64::from(self.page_size)
+    }
+
     fn page(&self, number: PageNumber) -> io::Result<Vec<u8>> {
         let mut page = vec![0; self.page_size as usize];
         self.read(number, &mut page).map(|()| page)
@@ -118,7 +122,7 @@ impl View {
 
     /// Fills `buffer` with whole pages from `first` on. Pages beyond the end are zero.
     pub fn read(&self, first: PageNumber, buffer: &mut [u8]) -> io::Result<()> {
-        let read = self.database.read_at(buffer, u64::from(first - 1) * u64::from(self.page_size))?;
+        let read = self.database.read_at(buffer, self.offset(first))?;
         buffer[read..].fill(0);
         for (page, number) in buffer.chunks_exact_mut(self.page_size as usize).zip(first..) {
             let logged = if number > self.pages {

@@ -159,9 +159,16 @@ impl Wal {
         Ok(length > bytes || self.read_index()?.commits != self.index.commits)
     }
 
+    /// Whether only the events after the last read can show that it has skipped no frame.
+    pub fn relies_on_events(&self) -> bool {
+        matches!(self.proof, Proof::NoCheckpoint | Proof::Count { after_checkpoint: true })
+    }
+
     /// Must follow each read of events, and checks that only checkpoints have written the database file.
     pub fn explain_writes(&mut self, pass: &mut Pass<'_>) -> io::Result<()> {
         let activity = std::mem::take(&mut self.activity);
+        // No event reports a write to a file that was deleted.
+        let is_unverified = self.relies_on_events() && pass.state.ending().is_some();
         let is_refuted = match std::mem::take(&mut self.proof) {
             Proof::Checksums => false,
             Proof::Count { after_checkpoint } => {
@@ -169,7 +176,7 @@ impl Wal {
             }
             Proof::NoCheckpoint => activity.has_written_database,
         };
-        self.needs_restart |= is_refuted;
+        self.needs_restart |= is_refuted || is_unverified;
         if self.needs_restart {
             pass.state.miss();
         }
@@ -421,6 +428,10 @@ impl Wal {
             || (!is_saved && self.file.as_ref().is_some_and(|file| file.has_writer()))
         {
             pass.state.end(Ending::WalLost);
+            // Without a wal-index, no later read finds those commits.
+            if has_leftover && self.shm.is_none() {
+                pass.state.miss();
+            }
         } else if !is_plain_close && (has_checkpointed || self.is_used) {
             pass.state.miss();
         }

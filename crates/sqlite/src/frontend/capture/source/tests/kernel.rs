@@ -37,6 +37,8 @@ pub struct Inode {
 pub struct Disk {
     pub inodes: Vec<Inode>,
     pub names: BTreeMap<Part, usize>,
+    /// The files that an operator has deleted while the program may have them open. They cause no events.
+    pub unlinked: BTreeMap<Part, usize>,
     pub synced_names: BTreeMap<Part, usize>,
     pub events: Vec<Event>,
     pub dot_lock: Option<Identity>,
@@ -51,7 +53,34 @@ impl Disk {
     }
 
     pub fn bytes(&self, part: Part) -> &[u8] {
-        self.names.get(&part).map_or(&[], |inode| &self.inodes[*inode].bytes)
+        self.number(part).map_or(&[], |inode| &self.inodes[inode].bytes)
+    }
+
+    /// The file that the program uses.
+    pub fn number(&self, part: Part) -> Option<usize> {
+        self.unlinked.get(&part).or(self.names.get(&part)).copied()
+    }
+
+    pub fn report(&mut self, event: Event) {
+        if !matches!(event, Event::Written(part) | Event::Closed(part) if self.unlinked.contains_key(&part)) {
+            self.events.push(event.clone());
+        }
+        if matches!(event, Event::Closed(Part::Database)) {
+            self.events.push(Event::InodeClosed);
+        }
+    }
+
+    pub fn unlink(&mut self, part: Part) {
+        if let Some(inode) = self.names.remove(&part) {
+            self.trace.push(format!("UNLINK {part:?}"));
+            self.unlinked.insert(part, inode);
+            self.events.push(Event::Removed(part));
+        }
+    }
+
+    fn version(&self, inode: usize) -> Version {
+        let Inode { bytes, changed_at, .. } = &self.inodes[inode];
+        Version { identity: identity(inode), bytes: bytes.len() as u64, changed_at: *changed_at }
     }
 
     pub fn is_leased(&self, part: Part) -> bool {
@@ -59,7 +88,8 @@ impl Disk {
     }
 
     pub fn inode(&mut self, part: Part) -> &mut Inode {
-        &mut self.inodes[self.names[&part]]
+        let number = self.number(part).unwrap();
+        &mut self.inodes[number]
     }
 
     pub fn edit(&mut self, part: Part) -> &mut Vec<u8> {
@@ -90,6 +120,8 @@ pub struct World {
     pub schedule: Schedule,
     pub random: SplitMix,
     pub catcher: Catcher,
+    /// The files that an operator is about to delete, the next one last.
+    pub removals: Vec<Part>,
     /// How many leases capture has got.
     pub leases: u32,
     /// How many empty logs it has created for one.
@@ -105,6 +137,27 @@ impl World {
     fn step_program(&mut self) {
         self.disk.calls += 1;
         self.program.step(&mut self.disk);
+        if !self.removals.is_empty() && self.chance(10) {
+            self.remove_next();
+        }
+    }
+
+    /// Capture does not run between the deletions of a log and of its database. It would take that of a journal for a
+    /// commit, as SQLite does.
+    fn remove_next(&mut self) {
+        while let Some(part) = self.removals.pop() {
+            // The kernel reports a write before it lets go of the file's name.
+            while matches!(self.program.steps.front(), Some(Step::Report(_))) {
+                self.program.step(&mut self.disk);
+            }
+            self.disk.unlink(part);
+            if !self.disk.names.contains_key(&Part::Database) {
+                return;
+            }
+            for _ in 0..self.random.below(10) {
+                self.program.step(&mut self.disk);
+            }
+        }
     }
 
     pub fn run(&mut self, steps: u64) {
@@ -173,6 +226,7 @@ impl Kernel {
                 schedule: Schedule::default(),
                 random: SplitMix::new(!seed),
                 catcher: Catcher::default(),
+                removals: Vec::new(),
                 leases: 0,
                 created_logs: 0,
                 this: this.clone(),
@@ -198,10 +252,7 @@ impl Files for Kernel {
 
     fn version(&self, part: Part) -> io::Result<Option<Version>> {
         let disk = &call(&self.world, "version").disk;
-        Ok(disk.names.get(&part).map(|inode| {
-            let Inode { bytes, changed_at, .. } = &disk.inodes[*inode];
-            Version { identity: identity(*inode), bytes: bytes.len() as u64, changed_at: *changed_at }
-        }))
+        Ok(disk.names.get(&part).map(|inode| disk.version(*inode)))
     }
 
     fn events(&self) -> io::Result<Vec<Event>> {
@@ -219,6 +270,10 @@ impl Files for Kernel {
 
     fn has_events(&self) -> bool {
         self.world().schedule.overflow_percent < 100
+    }
+
+    fn watches_inode(&self, _: Identity) -> bool {
+        true
     }
 
     fn signal(&self) -> &Signal {
@@ -330,7 +385,7 @@ impl Handle for Descriptor {
     }
 
     fn version(&self) -> io::Result<Version> {
-        panic!("every name can be examined")
+        Ok(call(&self.world.upgrade().unwrap(), "version").disk.version(self.inode))
     }
 
     fn other_lock(&self, bytes: Range<u64>) -> io::Result<Access> {

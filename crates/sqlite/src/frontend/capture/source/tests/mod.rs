@@ -3,6 +3,7 @@
 //! `HIGHWATER_SEEDS` multiplies the number of runs.
 
 mod bytes;
+mod deletions;
 mod kernel;
 mod program;
 
@@ -114,7 +115,11 @@ impl Run {
                 return true;
             }
             Ok(_) => self.reopen(|action| matches!(action, Action::Copy { .. })),
-            Err(ReadError::Ended) => self.reopen(|action| matches!(action, Action::Rename { .. })),
+            Err(ReadError::Ended) if self.has_found_deletion() => {}
+            Err(ReadError::Ended) => {
+                self.log_last_commits();
+                self.reopen(|action| matches!(action, Action::Rename { .. }));
+            }
             Err(error) => self.require(!matches!(error, ReadError::Io(_)), &error.to_string()),
         }
         false
@@ -135,6 +140,7 @@ impl Run {
         let spans = self.source.reader().take_spans();
         let is_logged = match spans {
             Some(spans) => self.log(&spans),
+            None if self.has_found_deletion() => return false,
             None => self.compare(),
         };
         if !is_logged {
@@ -156,34 +162,39 @@ impl Run {
         let has_journal = !self.kernel.world().disk.bytes(Part::Journal).is_empty();
         self.require(has_journal || self.mirror == expected, "the mirror equals the database");
     }
+
+    /// Leaves the program in the middle of its work after this many actions.
+    fn interleave(&mut self, modes: &[Mode], actions: usize) {
+        let (seed, kernel) = (self.seed, self.kernel.clone());
+        let pick = |choices: &[u64]| choices[kernel.world().random.below(choices.len() as u64) as usize];
+        let schedule = Schedule {
+            step_percent: pick(&[1, 5, 20]),
+            steps_max: pick(&[2, 10, 60]),
+            late_percent: pick(&[0, 50, 95]),
+            overflow_percent: pick(&[0, 0, 0, 0, 3, 100]),
+            has_leases: !seed.is_multiple_of(4),
+            has_unused_connection: seed.is_multiple_of(3),
+        };
+        kernel.world().schedule = schedule;
+        kernel.world().program.modes = modes.to_vec();
+        while kernel.world().program.actions.len() < actions {
+            let steps = pick(&[0, 3, 10, 30, 150]);
+            kernel.world().run(steps);
+            self.source.reader().copy_bytes_max = pick(&[0, u64::MAX, u64::MAX]);
+            match pick(&[0, 1, 2, 3]) {
+                0 => self.source.reader().poll(Depth::Quick).unwrap(),
+                1 => _ = self.capture(Depth::Quick),
+                _ => _ = self.capture(Depth::Thorough),
+            }
+        }
+    }
 }
 
 fn simulate(seed: u64, modes: &[Mode]) -> Run {
     let mut run = Run::new(seed, modes[0]);
-    let kernel = run.kernel.clone();
-    let pick = |choices: &[u64]| choices[kernel.world().random.below(choices.len() as u64) as usize];
-    let schedule = Schedule {
-        step_percent: pick(&[1, 5, 20]),
-        steps_max: pick(&[2, 10, 60]),
-        late_percent: pick(&[0, 50, 95]),
-        overflow_percent: pick(&[0, 0, 0, 0, 3, 100]),
-        has_leases: !seed.is_multiple_of(4),
-        has_unused_connection: seed.is_multiple_of(3),
-    };
-    kernel.world().schedule = schedule;
-    kernel.world().program.modes = modes.to_vec();
-    while kernel.world().program.actions.len() < 60 {
-        let steps = pick(&[0, 3, 10, 30, 150]);
-        kernel.world().run(steps);
-        run.source.reader().copy_bytes_max = pick(&[0, u64::MAX, u64::MAX]);
-        match pick(&[0, 1, 2, 3]) {
-            0 => run.source.reader().poll(Depth::Quick).unwrap(),
-            1 => _ = run.capture(Depth::Quick),
-            _ => _ = run.capture(Depth::Thorough),
-        }
-    }
-    kernel.world().program.modes.clear();
-    kernel.world().run_until(|_| false);
+    run.interleave(modes, 60);
+    run.kernel.world().program.modes.clear();
+    run.kernel.world().run_until(|_| false);
     run.confirm();
     run
 }
@@ -200,10 +211,13 @@ struct Coverage {
     kills: u32,
 }
 
+fn seed_factor() -> u64 {
+    std::env::var("HIGHWATER_SEEDS").map_or(1, |factor| factor.parse().unwrap())
+}
+
 fn simulate_all(modes: &[Mode]) -> Coverage {
-    let factor = std::env::var("HIGHWATER_SEEDS").map_or(1, |factor| factor.parse().unwrap());
     let mut coverage = Coverage::default();
-    for seed in 0..100 * factor {
+    for seed in 0..100 * seed_factor() {
         let run = simulate(seed, modes);
         coverage.transactions += run.transactions;
         coverage.partial_comparisons += run.comparisons - run.scans;

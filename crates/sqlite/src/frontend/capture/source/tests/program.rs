@@ -94,10 +94,14 @@ pub struct Program {
     /// Every committed state, and how many of them a response may have confirmed.
     pub history: Vec<Database>,
     pub confirmed: usize,
+    /// How many a connection has seen. None recovers the commit of a killed writer from a deleted file.
+    pub seen: usize,
     /// It chooses its own actions, with these modes, and can be killed.
     pub modes: Vec<Mode>,
     pub actions: Vec<Action>,
     pub kills: u32,
+    /// It also copies and renames other databases over its own.
+    pub replaces_file: bool,
     connection: Option<Mode>,
     /// `None` while a new connection would build it.
     index: Option<WalIndex>,
@@ -112,9 +116,11 @@ impl Program {
             steps: VecDeque::new(),
             history: Vec::new(),
             confirmed: 0,
+            seen: 0,
             modes: Vec::new(),
             actions: Vec::new(),
             kills: 0,
+            replaces_file: true,
             connection: None,
             index: None,
             has_committed: false,
@@ -150,6 +156,12 @@ impl Program {
         }
         match self.steps.front() {
             None if self.modes.is_empty() => {}
+            // SQLite opens no journal for a deleted database.
+            None if !disk.unlinked.is_empty() && !self.connection.is_some_and(Mode::is_wal) => {
+                if self.is_connected() && self.random.below(50) == 0 {
+                    self.begin(Action::Close, disk);
+                }
+            }
             None if !self.is_connected() && disk.is_leased(Main) => {}
             Some(Step::Write(Journal, ..)) if disk.is_leased(Journal) => {}
             Some(Step::Create(Wal | Index, _) | Step::Lock(Index, _, Exclusive)) if disk.is_leased(Wal) => {}
@@ -165,6 +177,9 @@ impl Program {
                 if self.steps.is_empty() {
                     self.confirmed = self.history.len();
                 }
+                if self.steps.is_empty() && self.is_connected() {
+                    self.seen = self.history.len();
+                }
             }
         }
     }
@@ -178,6 +193,7 @@ impl Program {
                 disk.inode(part).is_open = true
             }
             Step::Create(part, bytes) => {
+                disk.unlinked.remove(&part);
                 disk.names.insert(part, disk.inodes.len());
                 disk.inodes.push(Inode::default());
                 *disk.edit(part) = bytes;
@@ -191,14 +207,23 @@ impl Program {
                 disk.edit(part).resize(bytes, 0);
                 event = Some(Event::Written(part));
             }
-            Step::Remove(part) => event = disk.names.remove(&part).map(|_| Event::Removed(part)),
+            Step::Remove(part) => {
+                disk.unlinked.remove(&part);
+                event = disk.names.remove(&part).map(|_| Event::Removed(part));
+            }
             Step::Lock(Index, ..) if self.connection == Some(Mode::PrivateWal) => {}
             Step::Lock(Main, _, access) if self.connection == Some(Mode::DotLockedMemory) => {
                 let lock = disk.dot_lock.unwrap_or(identity(self.actions.len()));
                 disk.dot_lock = (access != Unlocked).then_some(lock);
             }
             Step::Lock(_, byte, Unlocked) => disk.inodes.iter_mut().for_each(|inode| _ = inode.locks.remove(&byte)),
-            Step::Lock(part, byte, access) => _ = disk.inode(part).locks.insert(byte, access),
+            Step::Lock(part, byte, access) => {
+                disk.inode(part).locks.insert(byte, access);
+                // A connection opens a `-wal` that it finds before it locks the wal-index.
+                if part == Index && !disk.unlinked.is_empty() {
+                    disk.inode(Wal).is_open = true;
+                }
+            }
             Step::Publish(index) => {
                 self.index = Some(index);
                 if self.connection == Some(Mode::Wal) {
@@ -213,7 +238,7 @@ impl Program {
                 if let Event::Closed(part) = event {
                     disk.inode(part).is_open = false;
                 }
-                disk.events.push(event);
+                disk.report(event);
             }
             Step::Committed => unreachable!("it is part of the step before it"),
         }
@@ -235,7 +260,8 @@ impl Program {
         self.index = None;
         disk.inodes.iter_mut().for_each(|inode| inode.locks.clear());
         self.record(disk);
-        self.steps = disk.names.keys().map(|part| Step::Report(Event::Closed(*part))).collect();
+        self.steps =
+            disk.names.keys().chain(disk.unlinked.keys()).map(|part| Step::Report(Event::Closed(*part))).collect();
     }
 
     fn choose(&mut self, disk: &Disk) -> Action {
@@ -245,8 +271,8 @@ impl Program {
         let may_fail = !mode.is_wal() || (!self.has_lost_locks && self.connection == Some(Mode::Wal));
         let has_failed = self.current(disk) != Self::recover(disk, u32::MAX);
         match (self.connection, self.random.below(20)) {
-            (None, 0 | 1) if is_whole => Action::Copy { is_wal: mode.is_wal() },
-            (None, 2) if is_whole => Action::Rename { is_wal: mode.is_wal() },
+            (None, 0 | 1) if is_whole && self.replaces_file => Action::Copy { is_wal: mode.is_wal() },
+            (None, 2) if is_whole && self.replaces_file => Action::Rename { is_wal: mode.is_wal() },
             (None, _) => Action::Open(mode),
             (Some(_), 0) => Action::Rollback,
             (Some(_), 1) if may_fail => Action::Fail,
@@ -305,7 +331,7 @@ impl Program {
     }
 
     fn create_if_missing(&mut self, part: Part, disk: &Disk) {
-        if !disk.names.contains_key(&part) {
+        if disk.number(part).is_none() {
             self.push([Step::Create(part, Vec::new())]);
         }
     }

@@ -1,0 +1,68 @@
+//! Follows the events after a capture has ended, which show why it has, and whose logs are left.
+
+use super::mark::Mark;
+use super::reader::{Last, Reader};
+use super::state::Ending;
+use crate::frontend::capture::platform::{Event, Part};
+use std::io;
+
+impl Reader {
+    /// A careful restore deletes the `-wal` of a closed database, and then replaces the file.
+    pub(super) fn apply_after_end(&mut self, event: Event) -> io::Result<()> {
+        match event {
+            Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.is_wal_open()?),
+            Event::Created(Part::Wal | Part::Journal) => self.was_reopened = true,
+            Event::Written(Part::Database)
+                if !self.was_reopened && matches!(self.last, Last::WalRemoved | Last::Closed) =>
+            {
+                self.state.end(Ending::Overwritten { was_open: self.is_wal_open()? });
+            }
+            _ => {}
+        }
+        self.follow_logs(event)
+    }
+
+    /// Keeps the rest up to date, or drops it if a log or a write may not be this database's.
+    fn follow_logs(&mut self, event: Event) -> io::Result<()> {
+        match event {
+            _ if self.has_successor || !self.state.takes_frames() => {}
+            // A new `-wal` may lack the commits of a deleted one.
+            Event::Found(_) | Event::Written(Part::Database) | Event::Created(Part::Wal) => self.state.drop_rest(),
+            Event::Created(Part::Database) | Event::Removed(Part::Database) => {}
+            _ => self.apply(event)?,
+        }
+        Ok(())
+    }
+
+    /// The new file would use any log that is still in place, and frames may have been read since it came.
+    pub(super) fn note_successor(&mut self) {
+        let has_logs = self.wal.is_some() || self.has_shm || self.journal.is_some();
+        if has_logs && !self.has_successor {
+            self.state.drop_rest();
+        }
+        self.has_successor = true;
+    }
+
+    /// Whether the `-wal` was deleted from a database that has been closed ever since.
+    pub fn awaits_replacement(&self) -> bool {
+        // A descriptor alone is no connection, since a child inherits it. A commit through it sets `was_reopened`.
+        let is_attached = self.wals().any(|wal| wal.is_attached().unwrap_or(true));
+        self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !is_attached
+    }
+
+    fn is_wal_open(&self) -> io::Result<bool> {
+        self.wals().try_fold(false, |is_open, wal| Ok(is_open || wal.is_open()?))
+    }
+
+    pub(super) fn may_be_open(&self) -> io::Result<bool> {
+        Ok(matches!(self.last, Last::DatabaseWritten | Last::WalClosed | Last::Other) || self.is_wal_open()?)
+    }
+
+    pub(super) fn leave(&mut self, was_open: bool) {
+        if self.mark_at_departure.is_none() {
+            let mark = Mark::current(self.wals().next(), &*self.database);
+            self.mark_at_departure = Some(mark.unwrap_or(Mark::Unknown));
+        }
+        self.state.end(Ending::Left { was_open });
+    }
+}

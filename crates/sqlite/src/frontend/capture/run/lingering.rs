@@ -72,8 +72,10 @@ impl Capture {
         }
         let logged_ticket = queue.machine.progress().logged_ticket;
         let logged = queue.last_seen.clone().filter(|(_, ticket)| *ticket <= logged_ticket).map(|(mark, _)| mark);
-        // Without a gate no commit is confirmed, and stopping the program would not bring an earlier one back.
-        let at_departure = reader.mark_at_departure.clone().filter(|_| !setup.has_gate);
+        // Without a gate no commit is confirmed, and stopping the program would not bring an earlier one back. A file that
+        // is gone before its first state was logged counts as a temporary one, whether or not capture had opened it.
+        let is_awaited = setup.has_gate && self.shared.mirror.get().is_some();
+        let at_departure = reader.mark_at_departure.clone().filter(|_| !is_awaited);
         logged.into_iter().chain(at_departure).find(|mark| mark.is_last(&*source.database).unwrap_or(false))
     }
 

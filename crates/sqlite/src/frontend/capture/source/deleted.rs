@@ -31,7 +31,12 @@ impl Source {
         if !reader.has_own_rest()? || !reader.unlogged.is_empty() {
             return Ok(None);
         }
-        let mark = reader.mark();
+        // A writer with exclusive locking publishes nothing in a wal-index that it has found.
+        if reader.wal.as_ref().is_some_and(|wal| !wal.is_attached().unwrap_or(false)) && self.is_locked()? {
+            reader.state.miss();
+        }
+        let has_unpublished = reader.wals().next().map_or(Ok(false), Wal::has_leftover)?;
+        let mark = if has_unpublished { Mark::Unknown } else { reader.mark() };
         let Some(State::Following(spans)) = reader.state.rest() else { return Ok(None) };
         let fits = spans.iter().all(|span| span.end.page_size == page_size);
         Ok(fits.then(|| (std::mem::take(spans), mark)))

@@ -2,7 +2,7 @@
 
 use super::mark::Mark;
 use super::reader::{Last, Reader};
-use super::state::Ending;
+use super::state::{Changes, Ending};
 use crate::frontend::capture::platform::{Event, Part};
 use std::io;
 
@@ -29,6 +29,11 @@ impl Reader {
             // A new `-wal` may lack the commits of a deleted one.
             Event::Found(_) | Event::Written(Part::Database) | Event::Created(Part::Wal) => self.state.drop_rest(),
             Event::Created(Part::Database) | Event::Removed(Part::Database) => {}
+            // With exclusive locking, the change counter does not show that transaction's commit.
+            Event::Written(Part::Journal) => {
+                self.state.change(&Changes::default());
+                self.apply(event)?;
+            }
             _ => self.apply(event)?,
         }
         Ok(())

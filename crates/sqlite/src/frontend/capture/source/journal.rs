@@ -155,7 +155,10 @@ impl Journal {
         changes.note_size(undo.pages);
         let mut page = vec![0; undo.page_size as usize];
         for (number, offset) in undo.offsets {
-            file.read_exact_at(&mut page, offset)?;
+            // Its transaction has just ended by truncating it.
+            if file.read_at(&mut page, offset)? < page.len() {
+                return Ok(Some(Changes::miss()));
+            }
             // The free list of an encrypted database cannot be read.
             if number == 1 && (counter.is_some_and(|counter| counter != change_counter(&page)) || is_encrypted(&page)) {
                 return Ok(Some(Changes::miss()));

@@ -11,6 +11,7 @@ mod frames;
 mod index;
 mod journal;
 mod mark;
+mod orphan;
 mod pause;
 mod reader;
 mod slots;

@@ -6,6 +6,7 @@
 use super::frames::Span;
 use super::journal::Journal;
 use super::mark::Mark;
+use super::orphan::Orphan;
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
 use super::wal::{Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, has_auto_vacuum};
@@ -16,8 +17,6 @@ use std::sync::Arc;
 
 /// One span gets at most half of it, since the gate waits while that is copied.
 const COPY_BYTES_MAX: u64 = 16 << 20;
-/// With less memory left for frames, each short-lived `-wal` would stay open until it is logged.
-const COPY_BYTES_MIN: u64 = 1 << 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Depth {
@@ -45,18 +44,11 @@ struct Baseline {
 pub(super) enum Last {
     /// The database was closed, or has had no event.
     Closed,
+    /// By a connection that still has the database open, and so was not killed.
     WalClosed,
     WalRemoved,
     DatabaseWritten,
     Other,
-}
-
-/// A deleted `-wal` that a process still has open.
-pub(super) struct Orphan {
-    pub wal: Wal,
-    bytes: u64,
-    /// The database has gone on with another `-wal`.
-    pub is_outdated: bool,
 }
 
 /// What a power loss could still take from the source, besides the frames of its `-wal`.
@@ -74,7 +66,7 @@ pub(crate) struct Reader {
     pub(super) unlogged: Changes,
     pub(super) wal: Option<Wal>,
     pub(super) journal: Option<Journal>,
-    shm: Option<Arc<dyn Handle>>,
+    pub(super) shm: Option<Arc<dyn Handle>>,
     /// The `-shm` exists, even if it could not be opened.
     pub(super) has_shm: bool,
     pub(super) orphans: Vec<Orphan>,
@@ -234,19 +226,7 @@ impl Reader {
         let wal_version = self.version(Part::Wal)?;
         let settled = wal_version.filter(|version| version.is_settled(clock));
         self.with_wal(|wal, pass| wal.read_unpublished(settled, pass))?;
-        for orphan in std::mem::take(&mut self.orphans) {
-            // First, so that a write just before the close is seen.
-            let is_open = orphan.wal.is_open()?;
-            let has_grown = orphan.wal.has_grown(orphan.bytes)?;
-            if has_grown {
-                self.state.end(Ending::WalLost);
-                self.was_reopened = true;
-            }
-            // Its commits are read if the database is deleted too.
-            if is_open || has_grown {
-                self.orphans.push(orphan);
-            }
-        }
+        self.check_orphans()?;
         let is_known = |file: Option<&Arc<dyn Handle>>, found: Option<Version>| match file {
             Some(file) => found.is_some_and(|found| found.identity == file.id()),
             None => found.is_none_or(|found| found.bytes == 0),
@@ -286,12 +266,15 @@ impl Reader {
         Ok(stamp)
     }
 
-    fn copy_bytes_left(&self) -> u64 {
+    pub(super) fn copy_bytes_left(&self) -> u64 {
         let copied = self.state.spans().iter().filter(|span| span.is_copied()).map(Span::bytes).sum();
         self.copy_bytes_max.min(COPY_BYTES_MAX).saturating_sub(copied)
     }
 
-    fn with_wal(&mut self, action: impl FnOnce(&mut Wal, &mut Pass<'_>) -> io::Result<()>) -> io::Result<()> {
+    pub(super) fn with_wal(
+        &mut self,
+        action: impl FnOnce(&mut Wal, &mut Pass<'_>) -> io::Result<()>,
+    ) -> io::Result<()> {
         let Some(mut wal) = self.wal.take() else { return Ok(()) };
         let result = self.pass_over(&mut wal, action);
         self.wal = Some(wal);
@@ -324,7 +307,7 @@ impl Reader {
             let last = match event {
                 Event::Closed(Part::Database) => Last::Closed,
                 Event::Written(Part::Database) => Last::DatabaseWritten,
-                Event::Closed(Part::Wal) => Last::WalClosed,
+                Event::Closed(Part::Wal) if self.last != Last::Closed => Last::WalClosed,
                 Event::Removed(Part::Wal) => Last::WalRemoved,
                 Event::Opened(..) | Event::Found(_) | Event::Removed(_) => self.last,
                 _ => Last::Other,
@@ -470,7 +453,7 @@ impl Reader {
         self.database_closes += 1;
         self.journal.iter_mut().for_each(Journal::note_database_close);
         let Some(wal) = &mut self.wal else { return Ok(()) };
-        wal.activity.has_closed_database = true;
+        wal.note_database_close();
         // A connection closes its `-wal` between its last write and this close. A copy over the file does not.
         if self.last == Last::DatabaseWritten && wal.is_used {
             self.state.change(&Changes::stray(if wal.is_attached()? { Stray::WhileOpen } else { Stray::WhileClosed }));
@@ -504,29 +487,6 @@ impl Reader {
         }
         self.shm = shm;
         self.has_shm = true;
-        Ok(())
-    }
-
-    fn end_wal(&mut self) -> io::Result<()> {
-        if self.copy_bytes_left() < COPY_BYTES_MIN && self.wal.as_ref().is_some_and(|wal| wal.is_used) {
-            self.state.change(&Changes::default());
-        }
-        let Some(wal) = &self.wal else { return Ok(()) };
-        let is_close = self.shm.is_none();
-        // Before the last read, which then has every commit of a connection that has closed.
-        let is_attached = wal.is_attached()?;
-        let is_orphan = wal.file.as_ref().is_some_and(|file| file.has_writer() || (is_close && is_attached));
-        self.with_wal(|wal, pass| wal.end(is_close, pass))?;
-        let Some(wal) = self.wal.take() else { return Ok(()) };
-        // SQLite closes it first. Otherwise a connection can go on, and only an orphan with a wal-index shows its commits.
-        let is_hidden = wal.file.is_none() || wal.shm.is_none() || (is_attached && !is_orphan);
-        if self.last != Last::WalClosed && (is_hidden || wal.relies_on_events()) {
-            self.state.change(&Changes { has_miss: wal.relies_on_events(), ..Changes::torn() });
-        }
-        self.unsynced.database |= wal.is_used;
-        if let Some(file) = wal.file.as_ref().filter(|_| is_orphan) {
-            self.orphans.push(Orphan { bytes: file.length()?, wal, is_outdated: false });
-        }
         Ok(())
     }
 

@@ -39,7 +39,7 @@ enum Proof {
     #[default]
     Checksums,
     /// The wal-index counts as many commits as were read.
-    Count { after_checkpoint: bool },
+    Count { after_checkpoint: bool, after_close: bool },
     /// Frames are overwritten only after a checkpoint, and none was seen.
     NoCheckpoint,
 }
@@ -86,6 +86,8 @@ pub(super) struct Wal {
     /// As the last two calls of [`Self::explain_writes`] found it, the older first.
     progress: [Progress; 2],
     has_checkpointed_since_read: bool,
+    /// The next connection may then have been a first one, which restarts the count.
+    has_closed_since_read: bool,
     /// The database file is known to lack commits.
     has_unsaved_commits: bool,
     /// The frames that were read may not be those that SQLite uses.
@@ -115,6 +117,11 @@ impl Wal {
         self.is_private = !has_shm;
         self.is_used = true;
         self.search = None;
+    }
+
+    pub fn note_database_close(&mut self) {
+        self.activity.has_closed_database = true;
+        self.has_closed_since_read = true;
     }
 
     /// SQLite writes the `-shm` with a system call only to clear or extend it.
@@ -161,17 +168,23 @@ impl Wal {
 
     /// Whether only the events after the last read can show that it has skipped no frame.
     pub fn relies_on_events(&self) -> bool {
-        matches!(self.proof, Proof::NoCheckpoint | Proof::Count { after_checkpoint: true })
+        match self.proof {
+            Proof::Checksums => false,
+            Proof::Count { after_checkpoint, after_close } => {
+                after_checkpoint || after_close || self.activity.has_closed_database
+            }
+            Proof::NoCheckpoint => true,
+        }
     }
 
     /// Must follow each read of events, and checks that only checkpoints have written the database file.
     pub fn explain_writes(&mut self, pass: &mut Pass<'_>) -> io::Result<()> {
-        let activity = std::mem::take(&mut self.activity);
         // No event reports a write to a file that was deleted.
         let is_unverified = self.relies_on_events() && pass.state.ending().is_some();
+        let activity = std::mem::take(&mut self.activity);
         let is_refuted = match std::mem::take(&mut self.proof) {
             Proof::Checksums => false,
-            Proof::Count { after_checkpoint } => {
+            Proof::Count { after_checkpoint, .. } => {
                 activity.has_rebuilt_index && (after_checkpoint || activity.has_written_database)
             }
             Proof::NoCheckpoint => activity.has_written_database,
@@ -278,7 +291,7 @@ impl Wal {
                 if commits(&old)? != missing {
                     return Ok(false);
                 }
-                Proof::Count { after_checkpoint }
+                Proof::Count { after_checkpoint, after_close: self.has_closed_since_read }
             }
             _ if after_checkpoint || (is_reset && self.all.is_some() && end.is_none()) => return Ok(false),
             _ => Proof::NoCheckpoint,
@@ -298,6 +311,7 @@ impl Wal {
             self.accept(new, pass);
         }
         if is_indexed {
+            self.has_closed_since_read = false;
             self.count = (!self.is_ahead_of(index)).then_some(index.commits);
         }
         Ok(true)
@@ -385,8 +399,9 @@ impl Wal {
         if facts.evidence() == Evidence::Explained || (index.follows(cursor) && has_connections) {
             return Ok(());
         }
-        // The database file may have later pages than frames that a reset has discarded.
-        if index.follows(cursor) {
+        // The database file may have later pages than frames that a reset has discarded. After a deletion, no event
+        // would show the checkpoint of a writer that publishes nothing.
+        if index.follows(cursor) || pass.state.ending().is_some() {
             pass.state.miss();
         }
         if self.shm.is_none() && !self.is_private && pass.database.other_lock(SHARED)? == Access::Exclusive {
@@ -410,6 +425,14 @@ impl Wal {
         (now.end, now.salt) != (self.index.end, self.index.salt) && !is_writer
     }
 
+    /// Whether it may have commits beyond those that were read.
+    pub fn has_leftover(&self) -> io::Result<bool> {
+        Ok(match (&self.file, self.cursor) {
+            (Some(file), Some(cursor)) => leftover(&**file, cursor, Chain::accept_published)?.commits > 0,
+            (file, _) => file.is_none(),
+        })
+    }
+
     /// Reads the rest of a deleted `-wal`. `is_close` says that the `-shm` went first, as in SQLite's last close.
     pub fn end(&mut self, is_close: bool, pass: &mut Pass<'_>) -> io::Result<()> {
         self.activity.has_closed_database &= !is_close || self.activity.has_rebuilt_index;
@@ -418,20 +441,12 @@ impl Wal {
         let was_unsaved = self.has_unsaved_commits;
         self.read(pass)?;
         let is_saved = self.index.backfilled >= self.index.frames();
-        let has_leftover = match (&self.file, self.cursor) {
-            (Some(file), Some(cursor)) => leftover(&**file, cursor, Chain::accept_published)?.commits > 0,
-            (file, _) => file.is_none(),
-        };
-        let is_plain_close = is_close && is_saved && !has_leftover && self.count.is_some();
+        let is_plain_close = !self.has_leftover()? && is_close && is_saved && self.count.is_some();
         let is_own_index = self.index.end.is_some() && self.index.end == self.cursor;
         if (was_unsaved && !(is_saved && is_own_index))
             || (!is_saved && self.file.as_ref().is_some_and(|file| file.has_writer()))
         {
             pass.state.end(Ending::WalLost);
-            // Without a wal-index, no later read finds those commits.
-            if has_leftover && self.shm.is_none() {
-                pass.state.miss();
-            }
         } else if !is_plain_close && (has_checkpointed || self.is_used) {
             pass.state.miss();
         }

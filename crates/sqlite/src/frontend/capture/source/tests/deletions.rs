@@ -64,7 +64,7 @@ fn simulate_deletion(seed: u64, modes: &[Mode]) -> bool {
 #[test]
 fn deleted_database_gives_only_its_own_commits_in_any_interleaving() {
     use Mode::*;
-    for modes in [&[Wal][..], &[Wal, PrivateWal], &[Delete], &[Truncate, Persist, Delete, Exclusive, Memory]] {
+    for modes in [&[Wal, PrivateWal][..], &[Wal], &[Delete], &[Truncate, Persist, Delete, Exclusive, Memory]] {
         let stored = (0..200 * seed_factor()).filter(|seed| simulate_deletion(*seed, modes)).count();
         assert!(stored > 5, "{modes:?}: {stored}");
     }

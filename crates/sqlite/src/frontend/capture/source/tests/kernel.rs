@@ -146,8 +146,8 @@ impl World {
     /// commit, as SQLite does.
     fn remove_next(&mut self) {
         while let Some(part) = self.removals.pop() {
-            // The kernel reports a write before it lets go of the file's name.
-            while matches!(self.program.steps.front(), Some(Step::Report(_))) {
+            // A call reports its effect first. The deletion of a finished journal commits, whoever makes that call.
+            while matches!(self.program.steps.front(), Some(Step::Report(_) | Step::Remove(Part::Journal))) {
                 self.program.step(&mut self.disk);
             }
             self.disk.unlink(part);

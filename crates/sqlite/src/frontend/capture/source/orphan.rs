@@ -1,0 +1,61 @@
+//! Ends a `-wal` at its deletion, and keeps it as an *orphan* while a process has it open.
+
+use super::reader::{Last, Reader};
+use super::state::{Changes, Ending};
+use super::wal::Wal;
+use std::io;
+
+/// With less memory left for frames, each short-lived `-wal` would stay open until it is logged.
+const COPY_BYTES_MIN: u64 = 1 << 20;
+
+/// A deleted `-wal` that a process still has open.
+pub(super) struct Orphan {
+    pub wal: Wal,
+    bytes: u64,
+    /// The database has gone on with another `-wal`.
+    pub is_outdated: bool,
+}
+
+impl Reader {
+    pub(super) fn end_wal(&mut self) -> io::Result<()> {
+        if self.copy_bytes_left() < COPY_BYTES_MIN && self.wal.as_ref().is_some_and(|wal| wal.is_used) {
+            self.state.change(&Changes::default());
+        }
+        let Some(wal) = &self.wal else { return Ok(()) };
+        let is_close = self.shm.is_none();
+        // Before the last read, which then has every commit of a connection that has closed.
+        let is_attached = wal.is_attached()?;
+        let is_orphan = wal.file.as_ref().is_some_and(|file| file.has_writer() || (is_close && is_attached));
+        self.with_wal(|wal, pass| wal.end(is_close, pass))?;
+        let Some(wal) = self.wal.take() else { return Ok(()) };
+        // SQLite closes it first. Otherwise a connection can go on, and only an orphan with a wal-index shows its commits.
+        let is_hidden = wal.file.is_none() || wal.shm.is_none() || is_attached != is_orphan;
+        let is_seen_to_close = self.last == Last::WalClosed && self.state.ending().is_none();
+        if !is_seen_to_close && (is_hidden || wal.relies_on_events() || (!is_orphan && wal.has_leftover()?)) {
+            self.state.change(&Changes::torn());
+        }
+        self.unsynced.database |= wal.is_used;
+        if let Some(file) = wal.file.as_ref().filter(|_| is_orphan) {
+            self.orphans.push(Orphan { bytes: file.length()?, wal, is_outdated: false });
+        }
+        Ok(())
+    }
+
+    /// A commit to an orphan ends the capture.
+    pub(super) fn check_orphans(&mut self) -> io::Result<()> {
+        for orphan in std::mem::take(&mut self.orphans) {
+            // First, so that a write just before the close is seen.
+            let is_open = orphan.wal.is_open()?;
+            let has_grown = orphan.wal.has_grown(orphan.bytes)?;
+            if has_grown {
+                self.state.end(Ending::WalLost);
+                self.was_reopened = true;
+            }
+            // Its commits are read if the database is deleted too.
+            if is_open || has_grown {
+                self.orphans.push(orphan);
+            }
+        }
+        Ok(())
+    }
+}

@@ -62,13 +62,17 @@ enum Use {
 
 /// The use of each page of an intact database.
 #[derive(Debug)]
-pub struct Uses(Vec<Option<Use>>);
+pub struct Uses {
+    pages: Vec<Option<Use>>,
+    /// SQLite works with a page that nothing refers to, but it can be the only sign of a lost write.
+    pub(crate) first_unused: Option<PageNumber>,
+}
 
 impl Uses {
     /// Whether the page is on the free list, so that it holds no data.
     #[must_use]
     pub fn is_free(&self, page: PageNumber) -> bool {
-        self.0.get(page as usize) == Some(&Some(Use::Free))
+        self.pages.get(page as usize) == Some(&Some(Use::Free))
     }
 }
 
@@ -76,6 +80,12 @@ impl Uses {
 /// # Errors
 /// The first defect, or an error of `read`.
 pub fn check(page_size: u32, pages: PageNumber, read: ReadPage<'_>) -> Checked<Uses> {
+    let uses = check_references(page_size, pages, read)?;
+    uses.first_unused.map_or(Ok(uses), |page| Err(CheckError::Broken(page, "is never used")))
+}
+
+/// Like [`check`], but an unused page is no defect.
+pub(crate) fn check_references(page_size: u32, pages: PageNumber, read: ReadPage<'_>) -> Checked<Uses> {
     let mut first = vec![0; page_size as usize];
     read(1, &mut first)?;
     let is_count_valid = word(&first, CHANGE_COUNTER) == word(&first, COUNT_VALID_FOR) && word(&first, PAGE_COUNT) > 0;
@@ -94,10 +104,8 @@ pub fn check(page_size: u32, pages: PageNumber, read: ReadPage<'_>) -> Checked<U
     };
     walk.free_list(word(&first, FIRST_TRUNK), word(&first, FREE_PAGES))?;
     walk.trees()?;
-    for page in 1..=stated_pages {
-        require(walk.uses[page as usize].is_some() || walk.is_set_apart(page), page, "is never used")?;
-    }
-    Ok(Uses(walk.uses))
+    let first_unused = (1..=stated_pages).find(|page| walk.uses[*page as usize].is_none() && !walk.is_set_apart(*page));
+    Ok(Uses { pages: walk.uses, first_unused })
 }
 
 struct Walk<'a> {

@@ -282,7 +282,7 @@ fn new_database_that_is_found_in_a_transaction_without_a_journal_is_not_called_p
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn torn_copy_whose_only_defect_is_an_unused_page_is_not_replicated() {
+fn replacement_whose_only_defect_is_an_unused_page_is_replicated_with_a_warning() {
     const ROOT_OF_T: std::ops::Range<usize> = 4_096..8_192;
     let place = Place::new(Kind::Folder);
     let file = place.path(FILE);
@@ -296,8 +296,31 @@ fn torn_copy_whose_only_defect_is_an_unused_page_is_not_replicated() {
     confirm(&gated);
     fs::write(place.path("backup.db"), torn).unwrap();
     fs::rename(place.path("backup.db"), &file).unwrap();
-    let client = respond(&gated);
-    gated.capture.wait_for("is damaged");
-    assert_silent(&client);
-    assert_eq!(place.restored("URL/a.db"), "2,2");
+    confirm(&gated);
+    gated.capture.wait_for("is never used");
+    stock_write(&file, &insert(3));
+    confirm(&gated);
+    assert_eq!(place.restored("URL/a.db"), "1,3");
+    assert_eq!(place.restored("URL/a.db --commit 1"), "2,2");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn download_into_a_preallocated_file_is_stored_only_when_it_is_whole() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "other.db", 7);
+    stock_write(&place.path("other.db"), CREATE_BLOBS);
+    let bytes = fs::read(place.path("other.db")).unwrap();
+    let (first_half, second_half) = bytes.split_at(bytes.len() / 2);
+    create(&place, FILE, 1);
+    let mut gated = place.gated("URL data/");
+    let mut download = fs::File::create(place.path("data/b.db")).unwrap();
+    download.set_len(bytes.len() as u64).unwrap();
+    download.write_all(first_half).unwrap();
+    gated.capture.wait_for("once the copy");
+    download.write_all(second_half).unwrap();
+    drop(download);
+    confirm(&gated);
+    place.run("db restore --detached URL/b.db first.db --commit 1").ok();
+    assert!(fs::read(place.path("first.db")).unwrap()[100..] == bytes[100..]);
 }

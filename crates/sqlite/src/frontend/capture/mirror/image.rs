@@ -64,7 +64,8 @@ impl Image {
         let snapshot = source.compare_deleted(&mut stage).map_err(|error| context.unreadable(error))?;
         // No event has shown whether its last writer was killed.
         let View { page_size, pages, .. } = snapshot.view;
-        if check_structure(context, page_size, pages, &mut |number, page| snapshot.view.read(number, page))?.is_none() {
+        if check_references(context, page_size, pages, &mut |number, page| snapshot.view.read(number, page))?.is_none()
+        {
             return Err(context.error(Code::Io, "is damaged"));
         }
         Ok(Self { staged: stage.pages, ..Self::equal_to(stage.base, source, snapshot) })
@@ -138,25 +139,21 @@ impl Image {
         Ok(checksum == wanted)
     }
 
-    /// `None` if it is broken.
+    /// `None` if it is broken, or has an unused page.
     pub fn structure(&self, context: &Context) -> io::Result<Option<Uses>> {
-        check_structure(context, self.page_size, self.pages, &mut |number, page| self.read(number, page))
+        Ok(self.references(context)?.filter(|uses| uses.first_unused.is_none()))
     }
 
-    /// Whether the mirror's structure cannot be checked either, as that of an encrypted database.
+    /// `None` if SQLite could not work with it.
+    pub fn references(&self, context: &Context) -> io::Result<Option<Uses>> {
+        check_references(context, self.page_size, self.pages, &mut |number, page| self.read(number, page))
+    }
+
+    /// Whether the mirror's [structure](Self::structure) fails too, as that of an encrypted database does.
     pub fn is_opaque(&self, context: &Context) -> io::Result<bool> {
         let Base { page_size, at, .. } = self.base;
-        Ok(check_structure(context, page_size, at.pages, &mut |number, page| self.base.read(number, page))?.is_none())
-    }
-
-    /// Without a log, only the structure keeps damage from replacing an intact database.
-    pub fn require_structure(&self, context: &Context, is_intact: bool) -> Result<()> {
-        if is_intact || self.is_opaque(context)? {
-            return Ok(());
-        }
-        let text = "is damaged, so it is not replicated and the gate holds responses. Replace or delete it, or start \
-            again to restore it";
-        Err(context.error(Code::Io, text))
+        let uses = check_references(context, page_size, at.pages, &mut |number, page| self.base.read(number, page))?;
+        Ok(uses.is_none_or(|uses| uses.first_unused.is_some()))
     }
 
     fn offset(&self, number: PageNumber) -> u64 {
@@ -210,7 +207,7 @@ impl Image {
 }
 
 /// `None` if the database is broken.
-fn check_structure(
+pub(crate) fn check_references(
     context: &Context,
     page_size: u32,
     pages: PageNumber,
@@ -221,16 +218,17 @@ fn check_structure(
     read(1, &mut first)?;
     let own_size = other_page_size(&first, page_size).unwrap_or(page_size);
     let mut done = 0;
-    let checked = btree::check(own_size, (total / u64::from(own_size)) as PageNumber, &mut |number, page| {
-        done += u64::from(own_size);
-        if done.is_multiple_of(BLOCK_BYTES as u64) {
-            context.progress("checking", done, total);
-        }
-        if own_size == page_size {
-            return read(number, page);
-        }
-        read_bytes(page_size, read, u64::from(number - 1) * u64::from(own_size), page)
-    });
+    let checked =
+        btree::check_references(own_size, (total / u64::from(own_size)) as PageNumber, &mut |number, page| {
+            done += u64::from(own_size);
+            if done.is_multiple_of(BLOCK_BYTES as u64) {
+                context.progress("checking", done, total);
+            }
+            if own_size == page_size {
+                return read(number, page);
+            }
+            read_bytes(page_size, read, u64::from(number - 1) * u64::from(own_size), page)
+        });
     context.progress("checking", total, total);
     match checked {
         Err(CheckError::Io(error)) => Err(error),

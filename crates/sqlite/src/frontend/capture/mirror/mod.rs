@@ -13,6 +13,7 @@ use super::faults::is_missing_or_mixed;
 use super::health::{Ages, Condition};
 use super::setup::Setup;
 use super::source::{Source, Span};
+use crate::formats::btree::Uses;
 use crate::formats::meta::Meta;
 use crate::formats::record::{Event, lock_page, page_hash};
 use crate::local::engine::open::{Observer, open_meta, recover_closed, remove_if_exists};
@@ -317,6 +318,25 @@ impl Mirror {
             return Err(self.context.error(Code::PageSize, text));
         }
         Ok(image)
+    }
+
+    /// Without a log, only the image's [references](Image::references) keep damage from replacing an intact database.
+    pub fn require_structure(&self, image: &Image, uses: Option<&Uses>) -> Result<()> {
+        if uses.is_some_and(|uses| uses.first_unused.is_none()) || image.is_opaque(&self.context)? {
+            return Ok(());
+        }
+        let Some(page) = uses.and_then(|uses| uses.first_unused) else {
+            let text = "is damaged, so it is not replicated and the gate holds responses. Replace or delete it, or \
+                start again to restore it";
+            return Err(self.context.error(Code::Io, text));
+        };
+        // The program goes on with such a file, so its commits need protection like any others.
+        let restore = advice::restore(&self.engine.binding().url, self.engine.last_lsn());
+        self.context.notice(format!(
+            "warning: its page {page} is never used. If it was copied while it was being written, it may lack rows; \
+             {restore} restores the state before it"
+        ));
+        Ok(())
     }
 
     /// Makes the mirror equal to an image that differs in at most these pages.

@@ -195,7 +195,7 @@ pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
 /// Logs the image as the next commit of the downloaded mirror.
 pub(crate) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Result<()> {
     let difference = image.difference()?;
-    image.require_structure(context, image.structure(context)?.is_some())?;
+    mirror.require_structure(image, image.references(context)?.as_ref())?;
     mirror.engine.leave_standby();
     mirror.log_replacement(image, difference).map_err(|failed| mirror.error(failed))?;
     mirror.engine.sync_log()?;

@@ -130,7 +130,7 @@ impl Examination {
         let Some(image) = self.image.as_ref().filter(|image| self.state.source == Some(image.identity())) else {
             return Ok(false);
         };
-        Ok(self.state.replaces.contains(&meta.checkpoint.checksum) && image.structure(context)?.is_some())
+        Ok(self.state.replaces.contains(&meta.checkpoint.checksum) && image.references(context)?.is_some())
     }
 
     fn take_image(&mut self, context: &Context, meta: &Meta, reads: Reads) -> Result<Option<Image>> {

@@ -70,7 +70,7 @@ impl Worker {
         let unnamed = Vec::from_iter(difference.overwritten.iter().filter(|page| !image.is_named(changes, **page)));
         let may_be_copy = matches!(changes.stray, Stray::MayBeCommit | Stray::WhileClosed);
         if !unnamed.is_empty() || (may_be_copy && !difference.pages.is_empty()) {
-            let uses = image.structure(context)?;
+            let uses = image.references(context)?;
             // A rollback without a journal file leaves its traces in free pages.
             let is_free = |page| !image.is_resized() && uses.as_ref().is_some_and(|uses| uses.is_free(page));
             match stray::decide(context.overwriting(), &image.snapshot, &before, &after) {
@@ -86,7 +86,7 @@ impl Worker {
                     return Err(context.error(Code::FileReplaced, "was overwritten"));
                 }
             }
-            image.require_structure(context, uses.is_some())?;
+            mirror.require_structure(image, uses.as_ref())?;
         }
         let is_copy = changes.stray == Stray::WhileClosed && !changes.has_miss && !unnamed.is_empty();
         let logged = if is_copy || is_other_database(&before, &after) {

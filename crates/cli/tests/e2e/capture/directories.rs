@@ -130,7 +130,7 @@ fn nothing_is_confirmed_after_the_loss_of_an_open_database_or_of_the_directory()
     let site = Site::empty();
     create(&site, "data/a.db");
     for loses_directory in [false, true] {
-        let gated = gated(&site, "data/");
+        let mut gated = gated(&site, "data/");
         let application = Connection::open(site.path("data/a.db")).unwrap();
         application.execute_batch("PRAGMA journal_mode = WAL; UPDATE t SET n = 1").unwrap();
         confirm(&gated);
@@ -140,6 +140,8 @@ fn nothing_is_confirmed_after_the_loss_of_an_open_database_or_of_the_directory()
             create(&site, "data/b.db");
         } else {
             fs::remove_file(site.path("data/a.db")).unwrap();
+            // An earlier commit would be replicated as one of those before the deletion.
+            gated.capture.wait_for("was deleted");
             application.execute_batch(&insert(2)).unwrap();
         }
         drop(std::io::Write::write_all(&mut response, b"saved\n"));

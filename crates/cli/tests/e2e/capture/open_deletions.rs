@@ -201,7 +201,7 @@ fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
     for (case, (flags, mode, delete, stays_open, is_replaced)) in cases.into_iter().enumerate() {
         let (place, gated, open) = with_open_tenant(flags, mode);
         let open = unseen(&gated, || {
-            open.execute_batch(&insert(3)).unwrap();
+            open.execute_batch(&format!("BEGIN; PRAGMA user_version = 1; {}; COMMIT", insert(3))).unwrap();
             let open = stays_open.then_some(open);
             delete(&place);
             if is_replaced {
@@ -216,7 +216,7 @@ fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
         assert_eq!(place.restored("URL/tenant/a.db"), if is_replaced { "7" } else { "1,2,3" });
         drop(open);
         confirm(&gated);
-        gated.capture.stop();
+        assert!(!gated.capture.stop().contains("may lack"), "case {case}");
     }
 }
 

@@ -35,8 +35,12 @@ impl Source {
         if reader.wal.as_ref().is_some_and(|wal| !wal.is_attached().unwrap_or(false)) && self.is_locked()? {
             reader.state.miss();
         }
-        let has_unpublished = reader.wals().next().map_or(Ok(false), Wal::has_leftover)?;
-        let mark = if has_unpublished { Mark::Unknown } else { reader.mark() };
+        let mark = match reader.wals().next() {
+            Some(wal) if wal.has_leftover()? => Mark::Unknown,
+            // Frames have changed the counter since a comparison has read it.
+            None if reader.is_wal_mode => Mark::current(None, &*self.database)?,
+            _ => reader.mark(),
+        };
         let Some(State::Following(spans)) = reader.state.rest() else { return Ok(None) };
         let fits = spans.iter().all(|span| span.end.page_size == page_size);
         Ok(fits.then(|| (std::mem::take(spans), mark)))

@@ -177,6 +177,7 @@ impl DirectoryStart<'_> {
             self.tree.leave_to_catalog(&mut found, &|file| opening.has_entry(file));
         }
         let local = found.databases.clone();
+        vacated::remove_outdated_mirrors(&mut found.captured, directory, &start.config.options);
         // If the server is new, capture's copy may be the last one.
         files.extend(found.captured.iter().chain(&transfers).filter(|file| !self.tree.is_foreign(file)).cloned());
         // A damaged database is restored, and so is covered.

@@ -10,8 +10,8 @@ use crate::tree::walk::Found;
 use crate::tree::{Tree, Uncovered, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, is_unlogged_successor, key_flag, quoted,
-    record_reused_name,
+    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, has_only_outdated_mirror, is_unlogged_successor,
+    key_flag, quoted, record_reused_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -85,6 +85,18 @@ pub(super) fn resume_renames(
         }
     }
     Ok(())
+}
+
+/// Removes the capture directories that a kill has left under the old names of those renames. In an outage, a start
+/// would otherwise restore them.
+pub(super) fn remove_outdated_mirrors(captured: &mut BTreeSet<PathBuf>, directory: &Directory, options: &Options) {
+    for (name, end) in directory.ownership.unrecorded_renames.locked().clone() {
+        let file = directory.root.join(name);
+        if has_only_outdated_mirror(&file, end, options.clone()) {
+            UnusedFolder::remove_beside(&file);
+            captured.remove(&file);
+        }
+    }
 }
 
 /// Marks each file that has taken the name of a deleted database unseen, as if that had kept its capture directory.

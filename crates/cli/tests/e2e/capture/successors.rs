@@ -416,6 +416,28 @@ fn database_that_appeared_in_an_outage_blocks_no_restart_in_it() {
     }
 }
 
+/// Regression: the start restored the old name from the capture directory that the kill had left.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_in_an_outage_finishes_the_rename_that_a_kill_has_interrupted() {
+    let (mut place, mut gated) = in_an_outage("");
+    let (folder, saved) = (place.path(&format!("{SECOND}-capture")), place.path("saved"));
+    assert!(std::process::Command::new("cp").arg("-a").args([&folder, &saved]).status().unwrap().success());
+    fs::rename(place.path(SECOND), place.path("data/b/new.db")).unwrap();
+    gated.capture.wait_for("new.db to ");
+    wait_for("the removal", || (!folder.exists()).then_some(()));
+    drop(gated);
+    fs::rename(saved, &folder).unwrap();
+    let running = place.sidecar("URL data/ --timeout-s 1");
+    assert!(!place.path(SECOND).exists() && !folder.exists());
+    place.set_down(false);
+    wait_for("the verdict", || (place.run("db status data --check").status == 0).then_some(()));
+    running.stop();
+    place.run("db restore URL copy/").ok();
+    assert_eq!(stock(&place.path("copy/b/new.db"), ROWS), "2\n");
+    assert!(!place.path("copy/b/log.db").exists());
+}
+
 /// With `--files`, a copy that SQLite has not used is a plain file, which only a listing or an orderly end can show.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]

@@ -10,6 +10,7 @@ use super::start::rebuild;
 use super::start::reconcile::{self, Plan};
 use super::stream_end::StreamEnd;
 use super::{advice, mirror, recovery};
+use crate::formats::meta::Meta;
 use crate::local::engine::open::open_meta;
 use crate::sys::guard::lock;
 use std::path::{Path, PathBuf};
@@ -78,13 +79,9 @@ pub fn delete_outdated(file: &Path, end: StreamEnd, options: Options) -> Result<
     let context = Context::new(file, options);
     let _lock = context.lock()?;
     let meta = mirror::recover(&context)?;
-    // A mirror that has never claimed may be that of a file which has taken the name since.
-    let is_in_stream = meta.epoch > 0
-        && meta.acknowledged_lsn == meta.checkpoint.lsn
-        && end.covers(&StreamEnd::of(&meta, meta.checkpoint.checksum));
     // An operator who has put a copy there wants the name back.
     let is_original = State::load(&context)?.source == context.file_in_place();
-    if !is_in_stream || !is_original || context.options.adopt {
+    if !is_sent_up_to(&meta, end) || !is_original || context.options.adopt {
         return Ok(false);
     }
     let Plan::Continue(image, difference) = reconcile::plan_offline(&context, &meta)? else { return Ok(false) };
@@ -100,6 +97,24 @@ pub fn delete_outdated(file: &Path, end: StreamEnd, options: Options) -> Result<
         ));
     }
     Ok(is_closed)
+}
+
+/// Whether `file` is missing, and its mirror has nothing beyond `end`, at which the database has left that name.
+#[must_use]
+pub fn has_only_outdated_mirror(file: &Path, end: StreamEnd, options: Options) -> bool {
+    let context = Context::new(file, options);
+    if file.exists() || !context.has_mirror().unwrap_or(false) {
+        return false;
+    }
+    let Ok(_lock) = context.lock() else { return false };
+    mirror::recover(&context).is_ok_and(|meta| is_sent_up_to(&meta, end))
+}
+
+fn is_sent_up_to(meta: &Meta, end: StreamEnd) -> bool {
+    // A mirror that has never claimed may be that of a file which has taken the name since.
+    meta.epoch > 0
+        && meta.acknowledged_lsn == meta.checkpoint.lsn
+        && end.covers(&StreamEnd::of(meta, meta.checkpoint.checksum))
 }
 
 /// Whether an earlier run has seen `file` take a database's name, and has not logged it.

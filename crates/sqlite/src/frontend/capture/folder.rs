@@ -2,6 +2,7 @@
 
 use super::context::{Context, Options};
 use super::entries::is_captures_name;
+use super::platform::os::if_found;
 use crate::formats::first_page::{HEADER_BYTES, can_begin_database};
 use highwater_disk::OpenMode;
 use std::path::Path;
@@ -24,6 +25,8 @@ pub(super) fn remove_unused_mirror(context: &Context) {
 }
 
 fn remove_except(context: &Context, kept: &[&str]) -> io::Result<()> {
+    // First, because a start after a kill would take a part of the mirror for a damaged one.
+    if_found(fs::remove_file(&context.mirror.meta))?;
     for entry in fs::read_dir(&context.folder)? {
         let entry = entry?;
         let name = entry.file_name();

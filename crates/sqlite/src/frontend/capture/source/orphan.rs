@@ -2,19 +2,11 @@
 
 use super::reader::{Last, Reader};
 use super::state::{Changes, Ending};
-use super::wal::Wal;
+use super::wal::Orphan;
 use std::io;
 
 /// With less memory left for frames, each short-lived `-wal` would stay open until it is logged.
 const COPY_BYTES_MIN: u64 = 1 << 20;
-
-/// A deleted `-wal` that a process still has open.
-pub(super) struct Orphan {
-    pub wal: Wal,
-    bytes: u64,
-    /// The database has gone on with another `-wal`.
-    pub is_outdated: bool,
-}
 
 impl Reader {
     pub(super) fn end_wal(&mut self) -> io::Result<()> {

@@ -6,9 +6,8 @@
 use super::frames::Span;
 use super::journal::Journal;
 use super::mark::Mark;
-use super::orphan::Orphan;
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
-use super::wal::{Pass, Wal};
+use super::wal::{Orphan, Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, has_auto_vacuum};
 use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::frontend::capture::platform::{Event, Files, Handle, Logs, Part};

@@ -95,6 +95,14 @@ pub(super) struct Wal {
     search: Option<Search>,
 }
 
+/// A deleted `-wal` that a process still has open.
+pub(super) struct Orphan {
+    pub wal: Wal,
+    pub bytes: u64,
+    /// The database has gone on with another `-wal`.
+    pub is_outdated: bool,
+}
+
 /// What a read needs besides the `-wal`.
 pub(super) struct Pass<'a> {
     pub files: &'a dyn Files,

@@ -146,7 +146,7 @@ impl World {
     /// commit, as SQLite does.
     fn remove_next(&mut self) {
         while let Some(part) = self.removals.pop() {
-            // A call reports its effect first. The deletion of a finished journal commits, whoever makes that call.
+            // The program first finishes its system call. It also deletes a finished journal, because that commits.
             while matches!(self.program.steps.front(), Some(Step::Report(_) | Step::Remove(Part::Journal))) {
                 self.program.step(&mut self.disk);
             }

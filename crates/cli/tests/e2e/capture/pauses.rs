@@ -302,6 +302,13 @@ fn replacement_whose_only_defect_is_an_unused_page_is_replicated_with_a_warning(
     confirm(&gated);
     assert_eq!(place.restored("URL/a.db"), "1,3");
     assert_eq!(place.restored("URL/a.db --commit 1"), "2,2");
+
+    let mut broken = fs::read(&file).unwrap();
+    broken[ROOT_OF_T].fill(0xff);
+    fs::write(place.path("backup.db"), broken).unwrap();
+    fs::rename(place.path("backup.db"), &file).unwrap();
+    gated.capture.wait_for("is damaged");
+    assert_eq!(place.restored("URL/a.db"), "1,3");
 }
 
 #[test]

@@ -151,9 +151,12 @@ impl Image {
 
     /// Whether the mirror's [structure](Self::structure) fails too, as that of an encrypted database does.
     pub fn is_opaque(&self, context: &Context) -> io::Result<bool> {
+        Ok(self.mirror_references(context)?.is_none_or(|uses| uses.first_unused.is_some()))
+    }
+
+    pub fn mirror_references(&self, context: &Context) -> io::Result<Option<Uses>> {
         let Base { page_size, at, .. } = self.base;
-        let uses = check_references(context, page_size, at.pages, &mut |number, page| self.base.read(number, page))?;
-        Ok(uses.is_none_or(|uses| uses.first_unused.is_some()))
+        check_references(context, page_size, at.pages, &mut |number, page| self.base.read(number, page))
     }
 
     fn offset(&self, number: PageNumber) -> u64 {

@@ -322,7 +322,12 @@ impl Mirror {
 
     /// Without a log, only the image's [references](Image::references) keep damage from replacing an intact database.
     pub fn require_structure(&self, image: &Image, uses: Option<&Uses>) -> Result<()> {
-        if uses.is_some_and(|uses| uses.first_unused.is_none()) || image.is_opaque(&self.context)? {
+        if uses.is_some_and(|uses| uses.first_unused.is_none()) {
+            return Ok(());
+        }
+        // An encrypted database never passes. An unused page in the mirror excuses no other defect.
+        let Some(mirrored) = image.mirror_references(&self.context)? else { return Ok(()) };
+        if uses.is_some() && mirrored.first_unused.is_some() {
             return Ok(());
         }
         let Some(page) = uses.and_then(|uses| uses.first_unused) else {

@@ -10,7 +10,7 @@ use crate::tree::files::OsFiles;
 use crate::tree::{Tree, Uncovered};
 use highwater_disk::OsDisk;
 use highwater_sqlite::bind::bound_to;
-use highwater_sqlite::capture::{self, Condition, StreamEnd};
+use highwater_sqlite::capture::{self, Condition, StreamEnd, UnfinishedCopy};
 use highwater_sqlite::engine::status_page::CaptureStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -156,6 +156,12 @@ impl Inventory {
         if has_no_member && of_files.is_none() {
             inventory.condition = Some(format!("--exclude leaves out every database in {}", directory.display()));
         }
+        let is_download = |file: &PathBuf| {
+            let awaits_capture = is_left_out(file) == Some(false) && !inventory.replicated.contains(file);
+            awaits_capture && UnfinishedCopy::find(file, None).is_some()
+        };
+        let downloads = found.databases.extract_if(.., is_download);
+        found.uncovered.extend(downloads.map(|file| (file, Uncovered::Incomplete)));
         let databases = found.databases.into_iter().map(|file| (file, Uncovered::NoStream));
         for (path, mut reason) in found.uncovered.into_iter().chain(databases) {
             match is_left_out(&path) {

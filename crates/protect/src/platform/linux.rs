@@ -157,6 +157,8 @@ pub(crate) struct Watcher {
     awaited: HashMap<i32, BTreeSet<PathBuf>>,
     /// Those of them whose report was an open.
     opened: BTreeSet<PathBuf>,
+    /// The new paths of the renames among the events that were read last.
+    moved_in: BTreeSet<PathBuf>,
     mounts: MountTable,
 }
 
@@ -171,6 +173,7 @@ impl Watcher {
             directories: HashMap::new(),
             awaited: HashMap::new(),
             opened: BTreeSet::new(),
+            moved_in: BTreeSet::new(),
             mounts: MountTable::open(),
         })
     }
@@ -220,6 +223,10 @@ impl Watcher {
         std::mem::take(&mut self.opened)
     }
 
+    pub(crate) fn was_moved_in(&self, path: &Path) -> bool {
+        self.moved_in.contains(path)
+    }
+
     /// For a watcher that has only [`Watch::Uses`]. Equal uses in a row count once, and an overflow loses some.
     pub(crate) fn read_uses(&mut self, mut on_use: impl FnMut(PathBuf, Use)) {
         let mut buffer = [MaybeUninit::uninit(); 8 << 10];
@@ -258,6 +265,7 @@ impl Watcher {
         let mut changed = BTreeSet::new();
         let mut has_overflowed = false;
         let mut last_move = None;
+        self.moved_in.clear();
         loop {
             let event = match reader.next() {
                 Err(Errno::AGAIN) => return Ok((!has_overflowed).then_some(changed)),
@@ -281,6 +289,9 @@ impl Watcher {
                     last_move = Some((event.cookie(), path.clone()));
                 } else if let Some((_, old)) = last_move.take_if(|(cookie, _)| *cookie == event.cookie()) {
                     on_move(&old, &path);
+                }
+                if event.events().contains(ReadFlags::MOVED_TO) {
+                    self.moved_in.insert(path.clone());
                 }
                 changed.insert(path);
             }

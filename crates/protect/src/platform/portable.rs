@@ -108,6 +108,10 @@ impl Watcher {
         BTreeSet::new()
     }
 
+    pub(crate) fn was_moved_in(&self, _path: &Path) -> bool {
+        false
+    }
+
     pub(crate) fn read_uses(&mut self, _on_use: impl FnMut(PathBuf, Use)) {}
 
     pub(crate) fn queue(&self) -> io::Result<EventQueue> {

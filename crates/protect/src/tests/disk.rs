@@ -2,6 +2,7 @@
 
 use crate::platform::Watch;
 use crate::tree::files::{Files, Head, Kind};
+use highwater_sqlite::capture::UnfinishedCopy;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
@@ -25,6 +26,9 @@ pub(super) enum Content {
 pub(super) struct Inode {
     pub content: Content,
     pub is_open: bool,
+    /// It has its final size, and lacks some of its pages.
+    pub is_unfinished: bool,
+    pub has_copier: bool,
     /// Every path that it has had.
     pub names: Vec<PathBuf>,
 }
@@ -37,12 +41,15 @@ pub(super) struct Disk {
     watches: BTreeMap<PathBuf, Watch>,
     events: BTreeSet<PathBuf>,
     opened: BTreeSet<PathBuf>,
+    /// The new paths of renames: those with unread events, and those whose events were read last.
+    moved_in: BTreeSet<PathBuf>,
+    read_moved_in: BTreeSet<PathBuf>,
     pub has_overflowed: bool,
 }
 
 impl Disk {
     pub fn create(&mut self, path: &Path, content: Content) -> usize {
-        self.inodes.push(Inode { content, is_open: false, names: Vec::new() });
+        self.inodes.push(Inode { content, is_open: false, is_unfinished: false, has_copier: false, names: Vec::new() });
         self.link(path, self.inodes.len() - 1);
         self.inodes.len() - 1
     }
@@ -55,6 +62,9 @@ impl Disk {
             }
         }
         self.files.insert(path.to_owned(), inode);
+        if !self.inodes[inode].names.is_empty() {
+            self.moved_in.insert(path.to_owned());
+        }
         self.inodes[inode].names.push(path.to_owned());
         self.notify(path, false);
     }
@@ -154,6 +164,19 @@ impl Files for SharedDisk {
         Some((1, 1))
     }
 
+    fn find_unfinished(&self, file: &Path, _: Option<UnfinishedCopy>) -> Option<UnfinishedCopy> {
+        let disk = self.disk.borrow();
+        let inode = &disk.inodes[*disk.files.get(file)?];
+        let mut copy = UnfinishedCopy::default();
+        copy.may_have_writer = inode.has_copier || inode.is_open;
+        inode.is_unfinished.then_some(copy)
+    }
+
+    fn has_copier(&self, file: &Path) -> bool {
+        let disk = self.disk.borrow();
+        disk.files.get(file).is_some_and(|inode| disk.inodes[*inode].has_copier)
+    }
+
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
         self.kind(path)?;
         let watches = &mut self.disk.borrow_mut().watches;
@@ -166,12 +189,17 @@ impl Files for SharedDisk {
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
         let mut disk = self.disk.borrow_mut();
         let events = std::mem::take(&mut disk.events);
+        disk.read_moved_in = std::mem::take(&mut disk.moved_in);
         let has_overflowed = std::mem::take(&mut disk.has_overflowed);
         Ok((!has_overflowed).then_some(events))
     }
 
     fn take_opened(&mut self) -> BTreeSet<PathBuf> {
         std::mem::take(&mut self.disk.borrow_mut().opened)
+    }
+
+    fn was_moved_in(&self, path: &Path) -> bool {
+        self.disk.borrow().read_moved_in.contains(path)
     }
 
     fn is_quiet(&self) -> bool {

@@ -26,6 +26,11 @@ fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
     let expected = [
         "create",
         "copy",
+        "download",
+        "finish a download",
+        "finish through a mapping",
+        "commit to a download",
+        "release beside a download",
         "rename",
         "rename during a step",
         "delete",

@@ -75,6 +75,13 @@ impl Program {
         let has_wal = |name: &PathBuf| *name != path && disk.files.contains_key(&with_suffix(name, "-wal"));
         let is_just_renamed = disk.inodes[inode].names.iter().any(has_wal);
         match (self.random.below(20), disk.rows(inode).cloned()) {
+            (0, Some(_)) if self.chance(50) => {
+                let download = disk.create(&self.new_path(), Content::Database(Vec::new()));
+                disk.inodes[download].is_unfinished = true;
+                disk.inodes[download].has_copier = self.chance(50);
+                "download"
+            }
+            (14..17, Some(rows)) if rows.is_empty() => self.finish_download(disk, &path),
             (0, Some(rows)) => {
                 disk.create(&self.new_path(), Content::Partial(rows));
                 "copy"
@@ -94,6 +101,7 @@ impl Program {
             }
             (7..12, _) => {
                 disk.inodes[inode].is_open = false;
+                disk.inodes[inode].has_copier = false;
                 disk.notify(&path, false);
                 "close"
             }
@@ -104,6 +112,18 @@ impl Program {
             _ if is_just_renamed && !self.is_rough => "wait",
             _ => self.commit(disk, &path),
         }
+    }
+
+    fn finish_download(&mut self, disk: &mut Disk, path: &Path) -> &'static str {
+        let is_member = disk.files.contains_key(&with_suffix(path, "-wal"));
+        let inode = &mut disk.inodes[disk.files[path]];
+        inode.content = Content::Database(vec![self.next()]);
+        inode.is_unfinished = false;
+        if inode.has_copier && !is_member {
+            return "finish through a mapping";
+        }
+        disk.notify(path, true);
+        "finish a download"
     }
 
     /// Neither causes an event.
@@ -127,6 +147,7 @@ impl Program {
     }
 
     /// Any file can become a database. It keeps no journal, and stays open, so that only the write itself shows.
+    /// An unfinished download stays unfinished, and its journal comes and goes.
     fn commit(&mut self, disk: &mut Disk, path: &Path) -> &'static str {
         let inode = &mut disk.inodes[disk.files[path]];
         let mut rows = match &inode.content {
@@ -136,8 +157,14 @@ impl Program {
         rows.push(self.next());
         inode.content = Content::Database(rows);
         inode.is_open = true;
+        inode.has_copier = false;
+        let is_unfinished = inode.is_unfinished;
         let wal = with_suffix(path, "-wal");
         disk.notify(if disk.files.contains_key(&wal) { &wal } else { path }, true);
+        if is_unfinished {
+            disk.notify(&with_suffix(path, "-journal"), false);
+            return "commit to a download";
+        }
         "commit"
     }
 }

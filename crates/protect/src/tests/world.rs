@@ -311,15 +311,19 @@ impl World {
 
     fn respond(&mut self) -> Checked {
         let disk = self.disk.borrow();
-        let rows = Vec::from_iter(disk.files.values().filter_map(|inode| Some((*inode, disk.rows(*inode)?.clone()))));
+        let rows = disk.files.values().filter_map(|inode| Some((*inode, disk.rows(*inode)?.clone())));
+        // A download has no rows until it is finished.
+        let rows = Vec::from_iter(rows.filter(|(_, rows)| !rows.is_empty()));
         let deleted = self.driver.machine.members().values().filter_map(|member| {
             let inode = member.handle.borrow().inode.filter(|inode| disk.path_of(*inode).is_none())?;
             Some((inode, member.file.clone(), disk.rows(inode)?.clone()))
         });
         let shown = Shown { rows, deleted: deleted.collect(), left: self.driver.host.left.len() };
+        let is_held_back = |path: &PathBuf| !is_in(EXCLUDED, path) && !self.driver.machine.members().contains_key(path);
+        let has_download = disk.files.iter().any(|(path, it)| disk.inodes[*it].is_unfinished && is_held_back(path));
         drop(disk);
         if self.driver.has_nothing_pending() {
-            self.driver.host.trace.push("release at once");
+            self.driver.host.trace.push(if has_download { "release beside a download" } else { "release at once" });
             return self.release(&shown);
         }
         self.step_round(Waiter::Response { shown, since_ms: self.now_ms }, Input::Responses)
@@ -429,6 +433,8 @@ impl World {
             let is_accounted_for = match disk.inodes[*inode].content {
                 _ if is_in(EXCLUDED, path) => !is_member,
                 Content::Private => !is_member,
+                // `db status` lists a download that has had no commit.
+                Content::Database(ref rows) if rows.is_empty() => true,
                 // A postponed database fails the verdict too, and `require_replicated` still covers its rows.
                 Content::Database(_) => {
                     is_member || gaps.contains(path) || self.driver.machine.postponed().contains_key(path)

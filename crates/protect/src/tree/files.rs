@@ -1,6 +1,7 @@
 //! The file system as the walker sees it. The simulation has one in memory.
 
 use crate::platform::{Watch, Watcher};
+use highwater_sqlite::capture::{UnfinishedCopy, has_copier};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -36,11 +37,17 @@ pub(crate) trait Files {
     fn is_writable(&self, directory: &Path) -> bool;
     /// The device and the inode.
     fn identity(&self, path: &Path) -> Option<(u64, u64)>;
+    /// See [`UnfinishedCopy::find`].
+    fn find_unfinished(&self, file: &Path, earlier: Option<UnfinishedCopy>) -> Option<UnfinishedCopy>;
+    /// Whether a process is known to write the database as SQLite would not.
+    fn has_copier(&self, file: &Path) -> bool;
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()>;
     /// The watched paths that have changed since the last call. `None` if any may have.
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>>;
     /// The files that were opened, as of that call. No later change to them is reported until they are watched again.
     fn take_opened(&mut self) -> BTreeSet<PathBuf>;
+    /// Whether a rename has led to this path, among the events of that call.
+    fn was_moved_in(&self, path: &Path) -> bool;
     /// Whether [`Self::changed`] is certain to find nothing.
     fn is_quiet(&self) -> bool;
 
@@ -98,6 +105,14 @@ impl Files for OsFiles {
         path.metadata().ok().map(|found| (found.dev(), found.ino()))
     }
 
+    fn find_unfinished(&self, file: &Path, earlier: Option<UnfinishedCopy>) -> Option<UnfinishedCopy> {
+        UnfinishedCopy::find(file, earlier)
+    }
+
+    fn has_copier(&self, file: &Path) -> bool {
+        has_copier(file)
+    }
+
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
         self.0.as_mut().map_or(Ok(()), |watcher| watcher.watch(path, watch))
     }
@@ -108,6 +123,10 @@ impl Files for OsFiles {
 
     fn take_opened(&mut self) -> BTreeSet<PathBuf> {
         self.0.as_mut().map(Watcher::take_opened).unwrap_or_default()
+    }
+
+    fn was_moved_in(&self, path: &Path) -> bool {
+        self.0.as_ref().is_some_and(|watcher| watcher.was_moved_in(path))
     }
 
     fn is_quiet(&self) -> bool {

@@ -2,6 +2,7 @@
 
 pub(crate) mod classify;
 pub(crate) mod coverage;
+mod downloads;
 pub(crate) mod exclude;
 pub(crate) mod files;
 pub(crate) mod glob;
@@ -15,6 +16,7 @@ use crate::error::{Error, Result};
 use crate::machine::Changes;
 use crate::platform::Watch;
 use classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, WAL_SUFFIXES, with_suffix, without_suffix};
+use downloads::{Downloads, Examination};
 use exclude::Exclusions;
 use files::{Files, Kind};
 use highwater_base::planted::{Bug, active};
@@ -50,6 +52,7 @@ pub(crate) struct Tree<F> {
     /// The catalog covers what is no database.
     pub has_catalog: bool,
     pub stored: stored::StoredFiles,
+    downloads: Downloads,
     has_just_removed: bool,
     recheck_turn: usize,
     /// The entries of the root that the log has named for their plain files.
@@ -75,6 +78,7 @@ impl<F: Files> Tree<F> {
             headers: BTreeMap::new(),
             has_catalog: false,
             stored: stored::StoredFiles::default(),
+            downloads: Downloads::default(),
             has_just_removed: false,
             recheck_turn: 0,
             named: BTreeSet::new(),
@@ -143,7 +147,10 @@ impl<F: Files> Tree<F> {
 
     /// Whether [`Self::changes`] is certain to find nothing.
     pub fn is_unchanged(&self) -> bool {
-        self.revisited.is_empty() && self.is_in_place() && self.files.is_quiet()
+        self.revisited.is_empty()
+            && self.downloads.open_files().next().is_none()
+            && self.is_in_place()
+            && self.files.is_quiet()
     }
 
     /// No event shows a directory that has taken the root's place.
@@ -156,7 +163,12 @@ impl<F: Files> Tree<F> {
         if !self.is_in_place() {
             return Err(Error::DirectoryReplaced(self.root.clone()));
         }
-        let mut changed = self.files.changed()?.unwrap_or_else(|| BTreeSet::from([self.root.clone()]));
+        let reported = self.files.changed()?;
+        let has_all_events = reported.is_some();
+        let mut changed = reported.unwrap_or_else(|| BTreeSet::from([self.root.clone()]));
+        changed.extend(self.downloads.open_files().cloned());
+        // The events of a revisited name went to earlier examinations.
+        let followed = if has_all_events { &changed - &self.revisited } else { BTreeSet::new() };
         changed.append(&mut self.revisited);
         // A journal shows that SQLite is using its database.
         let journaled = changed.iter().flat_map(|path| SQLITE_SUFFIXES.map(|suffix| without_suffix(path, suffix)));
@@ -194,6 +206,8 @@ impl<F: Files> Tree<F> {
         let may_be_renamed = changes.has_removal || self.has_just_removed;
         self.has_just_removed = changes.has_removal;
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
+        let examination = Examination { walked: &changed, followed: &followed, journaled: &journaled };
+        self.downloads.hold_back(&mut self.files, &examination, &mut found);
         changes.created = self.account(&changed, found);
         Ok(changes)
     }

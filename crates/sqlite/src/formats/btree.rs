@@ -7,6 +7,7 @@
 
 mod page;
 mod schema;
+pub(crate) mod unwritten;
 
 use super::record::lock_page;
 use super::types::PageNumber;
@@ -28,6 +29,8 @@ const USABLE_BYTES_MIN: usize = 480;
 const POINTER_BYTES: usize = 5;
 /// Only this much of a row of `sqlite_schema` is read.
 const SCHEMA_ROW_BYTES_MAX: usize = 1 << 20;
+/// The only defect that is not in the bytes of the page that it names.
+const INDEX_SIZE_DEFECT: &str = "is an index of another size than its table";
 
 /// Fills the buffer with a page.
 pub type ReadPage<'a> = &'a mut dyn FnMut(PageNumber, &mut [u8]) -> io::Result<()>;
@@ -162,6 +165,7 @@ impl Walk<'_> {
             _ => self.page(map)?,
         };
         let at = (page - map - 1) as usize * POINTER_BYTES;
+        require(bytes[at] != 0, map, "lacks an entry of the pointer map")?;
         let matches = bytes[at] == usage as u8 && word(&bytes, at + 1) == parent;
         self.pointer_map = Some((map, bytes));
         require(matches, page, "does not match the pointer map")
@@ -169,18 +173,22 @@ impl Walk<'_> {
 
     fn free_list(&mut self, mut trunk: PageNumber, expected: u32) -> Checked {
         let mut found = 0;
+        let mut last_trunk = 1;
         while trunk != 0 {
             self.refer(trunk, Use::Free, 0)?;
             let bytes = self.page(trunk)?;
             let leaves = word(&bytes, 4);
             require(leaves as usize <= bytes.len() / 4 - 2, trunk, "lists too many free pages")?;
             for leaf in 0..leaves as usize {
-                self.refer(word(&bytes, 8 + 4 * leaf), Use::Free, 0)?;
+                let page = word(&bytes, 8 + 4 * leaf);
+                require(page != 0, trunk, "lacks a free page")?;
+                self.refer(page, Use::Free, 0)?;
             }
             found += 1 + leaves;
+            last_trunk = trunk;
             trunk = word(&bytes, 0);
         }
-        require(found == expected, 1, "counts the free pages wrongly")
+        require(found == expected, last_trunk, "ends a free list of the wrong length")
     }
 
     fn trees(&mut self) -> Checked {
@@ -196,11 +204,7 @@ impl Walk<'_> {
             }
         }
         for (index, entries) in indexes {
-            require(
-                rows.get(&index.table) == Some(&entries),
-                index.root,
-                "is an index of another size than its table",
-            )?;
+            require(rows.get(&index.table) == Some(&entries), index.root, INDEX_SIZE_DEFECT)?;
         }
         Ok(())
     }

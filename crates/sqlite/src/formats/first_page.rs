@@ -39,12 +39,12 @@ pub(crate) fn database_pages(page: &[u8], file_pages: u32) -> u32 {
     if is_valid { field(page, PAGES).min(file_pages) } else { file_pages }
 }
 
-/// The first page of the free list, or 0.
 /// The `SQLITE_VERSION_NUMBER` of the library that raised the change counter last.
 pub(crate) fn writer_version(page: &[u8]) -> u32 {
     field(page, WRITER_VERSION)
 }
 
+/// The first page of the free list, or 0.
 pub(crate) fn first_trunk(page: &[u8]) -> u32 {
     field(page, FIRST_TRUNK)
 }

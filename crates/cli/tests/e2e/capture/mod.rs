@@ -9,6 +9,8 @@ mod coverage;
 mod deployments;
 mod differential;
 mod directories;
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+mod downloads;
 mod empty_starts;
 mod everyday;
 mod evidence;

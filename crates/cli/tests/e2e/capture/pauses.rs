@@ -310,24 +310,3 @@ fn replacement_whose_only_defect_is_an_unused_page_is_replicated_with_a_warning(
     gated.capture.wait_for("is damaged");
     assert_eq!(place.restored("URL/a.db"), "1,3");
 }
-
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn download_into_a_preallocated_file_is_stored_only_when_it_is_whole() {
-    let place = Place::new(Kind::Folder);
-    create(&place, "other.db", 7);
-    stock_write(&place.path("other.db"), CREATE_BLOBS);
-    let bytes = fs::read(place.path("other.db")).unwrap();
-    let (first_half, second_half) = bytes.split_at(bytes.len() / 2);
-    create(&place, FILE, 1);
-    let mut gated = place.gated("URL data/");
-    let mut download = fs::File::create(place.path("data/b.db")).unwrap();
-    download.set_len(bytes.len() as u64).unwrap();
-    download.write_all(first_half).unwrap();
-    gated.capture.wait_for("once the copy");
-    download.write_all(second_half).unwrap();
-    drop(download);
-    confirm(&gated);
-    place.run("db restore --detached URL/b.db first.db --commit 1").ok();
-    assert!(fs::read(place.path("first.db")).unwrap()[100..] == bytes[100..]);
-}

@@ -75,3 +75,42 @@ fn verdict_agrees_with_sqlite() {
     }
     assert!(broken > 20, "only {broken} mixes were broken");
 }
+
+/// Wherever a download into a file of the final size has paused, zeros explain the defect.
+#[test]
+fn unwritten_parts_are_told_from_other_damage() {
+    const PAGE_BYTES: usize = 512;
+    let find = |bytes: &[u8]| {
+        let mut read = |number: u32, page: &mut [u8]| {
+            page.copy_from_slice(&bytes[(number as usize - 1) * PAGE_BYTES..][..PAGE_BYTES]);
+            Ok(())
+        };
+        unwritten::find(PAGE_BYTES as u32, (bytes.len() / PAGE_BYTES) as u32, &mut read).unwrap()
+    };
+    for seed in 0..3 {
+        let mut random = SplitMix::new(seed);
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("app.db");
+        let database = Connection::open(&path).unwrap();
+        let settings = format!("PRAGMA page_size = {PAGE_BYTES}; PRAGMA auto_vacuum = {seed}; PRAGMA synchronous = 0");
+        database.execute_batch(&format!("{settings}; {SCHEMA}")).unwrap();
+        for _ in 0..4 {
+            change(&database, &mut random);
+        }
+        let whole = fs::read(&path).unwrap();
+        assert_eq!(find(&whole), None);
+        for _ in 0..200 {
+            let written_bytes = 100 + random.below(whole.len() as u64 - 100) as usize;
+            let mut bytes = whole.clone();
+            bytes[written_bytes..].fill(0);
+            let found = find(&bytes);
+            assert_eq!(found.is_some(), verdict(&bytes, PAGE_BYTES).is_err(), "seed {seed}, {written_bytes} bytes");
+            if let Some(unwritten::Unwritten::Page(page)) = found {
+                let is_written_later = whole.chunks(PAGE_BYTES).nth(page as usize - 1).unwrap() != [0; PAGE_BYTES];
+                assert!(is_written_later, "seed {seed}: the download would never count as finished");
+            }
+            bytes[100..].fill(0xff);
+            assert_eq!(find(&bytes), None);
+        }
+    }
+}

@@ -35,6 +35,7 @@ mod source;
 mod start;
 mod status;
 mod stream_end;
+mod unfinished;
 mod unused_binding;
 mod writer;
 
@@ -75,4 +76,5 @@ pub use start::Started;
 pub use start::stream::holds_database;
 pub use status::status;
 pub use stream_end::StreamEnd;
+pub use unfinished::{UnfinishedCopy, has_copier};
 pub use writer::{Findings, RollbackRecord, WriterRecord, WriterStream};

@@ -210,7 +210,7 @@ impl Image {
 }
 
 /// `None` if the database is broken.
-pub(crate) fn check_references(
+fn check_references(
     context: &Context,
     page_size: u32,
     pages: PageNumber,

@@ -111,7 +111,7 @@ impl View {
         Ok(Some((trunk, free_leaves(&self.page(trunk)?, self.pages).into_iter().collect())))
     }
 
-    pub fn offset(&self, number: PageNumber) -> u64 {
+    pub(super) fn offset(&self, number: PageNumber) -> u64 {
         u64::from(number - 1) * u64::from(self.page_size)
     }
 

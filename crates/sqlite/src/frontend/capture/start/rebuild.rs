@@ -1,12 +1,10 @@
 //! Makes a mirror from the source, and repairs or retires one that cannot be used.
 
-use crate::formats::first_page::writer_version;
 use crate::formats::layout::MIRROR;
 use crate::formats::meta::Checkpoint;
 use crate::formats::record::COMPRESSION_LEVEL;
 use crate::frontend::capture::advice;
 use crate::frontend::capture::context::{Context, Result};
-use crate::frontend::capture::mirror::image::check_references;
 use crate::frontend::capture::mirror::own::OwnMirror;
 use crate::frontend::capture::mirror::stage::mark_as_wal;
 use crate::frontend::capture::mirror::state::State;
@@ -64,16 +62,8 @@ fn bind_copy(context: &Context, url: &str, source: &Source, arrival: Arrival) ->
     remove_if_exists(&**disk, &layout.database)?;
     let view = source.view().map_err(|error| context.unreadable(error))?;
     context.require_space(upload_bytes(&view)?, "for capture's copy and its first upload")?;
-    // Before the copy, which then has every write of a process that has closed the file.
-    let has_copier = arrival == Arrival::DuringRun
-        && source.database.has_writer()
-        && source.files.has_copier(writer_version(&view.header));
     // Binding syncs the copy, after it has logged it.
     let (copy, view) = copy_source(context, source, &layout.database)?;
-    // A download into a file of its final size has a header long before it is whole.
-    if has_copier && view.pages > 0 && is_broken(context, &*copy, &view)? {
-        return Err(context.error(Code::Io, "is captured once the copy that is writing it has ended"));
-    }
     if view.pages == 0 {
         if !context.is_blank.load(Ordering::SeqCst) {
             return Ok(false);
@@ -105,11 +95,6 @@ fn bind_copy(context: &Context, url: &str, source: &Source, arrival: Arrival) ->
             Ok(true)
         }
     }
-}
-
-fn is_broken(context: &Context, copy: &dyn File, view: &View) -> io::Result<bool> {
-    let mut read = |number, page: &mut [u8]| copy.read_exact_at(page, view.offset(number));
-    Ok(check_references(context, view.page_size, view.pages, &mut read)?.is_none())
 }
 
 /// The mirror and its compressed first commit. The estimate is a tenth low, so that it refuses no start that fits.

@@ -1,0 +1,162 @@
+//! Databases that the program writes into a file of their final size, as downloads and resumable uploads do.
+
+use super::closing::unseen;
+use super::directories::confirm;
+use super::gate::{Gated, assert_silent, respond};
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::insert;
+use crate::content::stock_write;
+use std::fs::{self, File};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::FileExt as _;
+
+const MAIN: &str = "data/main.db";
+const NEW: &str = "data/new.db";
+const FILL: &str = "CREATE TABLE u AS WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 100) \
+    SELECT randomblob(3000) AS b FROM c";
+/// No multiple of the page size, so that pages are half written.
+const CHUNK_BYTES: usize = 75_000;
+/// A restore has another change counter.
+const HEADER_BYTES: usize = 100;
+
+/// Also returns a database whose table `t` has the row 7, and lies in the first chunk.
+fn start(flags: &str, mode: &str) -> (Place, Gated, Vec<u8>) {
+    let place = Place::new(Kind::Folder);
+    create(&place, "remote.db", 7);
+    stock_write(&place.path("remote.db"), &format!("{FILL}; PRAGMA journal_mode = {mode}"));
+    let remote = fs::read(place.path("remote.db")).expect("it exists");
+    create(&place, MAIN, 1);
+    let gated = place.gated(&format!("URL data/ {flags}"));
+    confirm(&gated);
+    (place, gated, remote)
+}
+
+fn allocate(place: &Place, name: &str, remote: &[u8]) -> File {
+    let file = File::create(place.path(name)).expect("it can be created");
+    file.set_len(remote.len() as u64).expect("it can grow");
+    file
+}
+
+fn write_chunk(file: &File, remote: &[u8], number: usize) {
+    let chunk = remote.chunks(CHUNK_BYTES).nth(number).expect("a chunk");
+    file.write_all_at(chunk, (number * CHUNK_BYTES) as u64).expect("it can be written");
+}
+
+#[track_caller]
+fn assert_stored(place: &Place, url: &str, commit: u64, remote: &[u8]) {
+    let restored = place.run(&format!("db restore --detached {url} copy.db --json")).json();
+    assert_eq!(restored["commit"], commit, "no part of it is a restore point");
+    assert!(fs::read(place.path("copy.db")).expect("it exists")[HEADER_BYTES..] == remote[HEADER_BYTES..]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn responses_pass_during_a_download_which_is_stored_once_it_is_whole() {
+    for (reopens, order) in [(false, [0, 1, 2, 3, 4, 5]), (true, [0, 1, 2, 3, 4, 5]), (true, [0, 5, 3, 1, 4, 2])] {
+        let (place, gated, remote) = start("", if reopens { "WAL" } else { "DELETE" });
+        assert_eq!(remote.len().div_ceil(CHUNK_BYTES), order.len());
+        let kept = Some(allocate(&place, NEW, &remote)).filter(|_| !reopens);
+        for number in order {
+            place.run("db status data/ --check").ok();
+            assert!(!place.path("data/new.db-capture").exists());
+            let reopened = reopens.then(|| File::options().write(true).open(place.path(NEW)).unwrap());
+            write_chunk(kept.as_ref().or(reopened.as_ref()).unwrap(), &remote, number);
+            drop(reopened);
+            stock_write(&place.path(MAIN), &insert(2));
+            confirm(&gated);
+        }
+        assert_stored(&place, "URL/new.db", 1, &remote);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn download_through_a_mapping_is_stored_although_it_causes_no_event() {
+    let (place, gated, remote) = start("", "DELETE");
+    let file = File::options().read(true).write(true).create_new(true).open(place.path(NEW)).unwrap();
+    // SAFETY: the mapping has the length of the file, which nothing else changes, and is never unmapped.
+    let mapped = unseen(&gated, || unsafe {
+        file.set_len(remote.len() as u64).unwrap();
+        let access = libc::PROT_READ | libc::PROT_WRITE;
+        let start = libc::mmap(std::ptr::null_mut(), remote.len(), access, libc::MAP_SHARED, file.as_raw_fd(), 0);
+        assert_ne!(start, libc::MAP_FAILED);
+        let mapped = std::slice::from_raw_parts_mut(start.cast::<u8>(), remote.len());
+        mapped[..CHUNK_BYTES].copy_from_slice(&remote[..CHUNK_BYTES]);
+        mapped
+    });
+    confirm(&gated);
+    mapped.copy_from_slice(&remote);
+    confirm(&gated);
+    assert_stored(&place, "URL/new.db", 1, &remote);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn download_in_place_of_a_database_holds_no_response_and_continues_its_stream() {
+    for (flags, deletes_first) in [("", false), ("", true), ("--files --files-wait 1KiB", false)] {
+        let (place, gated, remote) = start(flags, "DELETE");
+        create(&place, NEW, 1);
+        confirm(&gated);
+        let file = unseen(&gated, || {
+            if deletes_first {
+                fs::remove_file(place.path(NEW)).unwrap();
+            }
+            let file = allocate(&place, NEW, &remote);
+            write_chunk(&file, &remote, 0);
+            file
+        });
+        confirm(&gated);
+        file.write_all_at(&remote, 0).unwrap();
+        drop(file);
+        confirm(&gated);
+        assert_stored(&place, "URL/new.db", 2, &remote);
+        assert_eq!(place.restored("URL/new.db --commit 1"), "1");
+    }
+}
+
+/// SQLite can commit to the tables that have arrived.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn abandoned_download_is_stored_only_once_it_has_a_commit() {
+    let cases = [
+        (NEW, "WAL", "", true),
+        (NEW, "DELETE", "PRAGMA journal_mode = MEMORY;", true),
+        (NEW, "WAL", "", false),
+        ("data/tenant/new.db", "DELETE", "", false),
+    ];
+    for (name, mode, pragma, is_seen_first) in cases {
+        let (place, gated, remote) = start("", mode);
+        let abandon = || {
+            fs::create_dir_all(place.path(name).parent().unwrap()).unwrap();
+            write_chunk(&allocate(&place, name, &remote), &remote, 0);
+        };
+        if is_seen_first {
+            abandon();
+            confirm(&gated);
+            assert!(place.run("db status data/ --check --json").ok().contains("incomplete"));
+            assert!(!place.path(&format!("{name}-capture")).exists());
+        }
+        unseen(&gated, || {
+            if !is_seen_first {
+                abandon();
+            }
+            stock_write(&place.path(name), &format!("{pragma} {}", insert(8)));
+        });
+        confirm(&gated);
+        assert_eq!(place.restored(&name.replace("data", "URL")), "7,8", "{name} {mode}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn abandoned_download_that_is_renamed_over_a_database_is_not_confirmed() {
+    let (place, mut gated, remote) = start("", "DELETE");
+    write_chunk(&allocate(&place, NEW, &remote), &remote, 0);
+    confirm(&gated);
+    fs::rename(place.path(NEW), place.path(MAIN)).unwrap();
+    let client = respond(&gated);
+    gated.capture.wait_for("is damaged");
+    assert_silent(&client);
+    assert_eq!(place.restored("URL/main.db"), "1");
+}

@@ -1,0 +1,77 @@
+//! Recognizes a database that is being copied into a file of its final size, which has a header long before it is whole.
+
+use super::platform::os::{Access, EXCLUSIVE, LockFile};
+use super::platform::processes;
+use crate::formats::btree::unwritten::{self, Unwritten};
+use crate::formats::first_page::{HEADER_BYTES, writer_version};
+use crate::formats::layout::Layout;
+use crate::formats::record::is_zero;
+use crate::formats::reserved::is_encrypted;
+use crate::formats::types::PageNumber;
+use crate::local::bind::existing::read_shape;
+use std::io;
+use std::os::unix::fs::FileExt as _;
+use std::path::Path;
+
+/// The logs of a connection, and the lock of one without POSIX locks.
+const SIGNS_OF_USE: [&str; 3] = ["-wal", "-journal", ".lock"];
+
+/// A database with zeros in place of a page that it needs. Its copy is under way, or was abandoned.
+#[derive(Debug, Clone, Copy, Default)]
+#[non_exhaustive]
+pub struct UnfinishedCopy {
+    /// A process may have it open for writing, and so may write it through a mapping, which causes no event.
+    pub may_have_writer: bool,
+    blank_page: Option<PageNumber>,
+}
+
+impl UnfinishedCopy {
+    /// `None` for any other file, for one that SQLite is writing, and in doubt. It reads up to the first defect, or
+    /// only one page if the `earlier` result for the same database still holds.
+    #[must_use]
+    pub fn find(file: &Path, earlier: Option<Self>) -> Option<Self> {
+        let open = LockFile::open_to_read(file).ok()?;
+        // Before the read, which then has every write of a process that has closed the file.
+        let may_have_writer = open.is_open_for_writing() != Some(false);
+        if is_in_use(file, &open) {
+            return None;
+        }
+        let unwritten = find_unwritten(&open, earlier.and_then(|earlier| earlier.blank_page)).ok()??;
+        let blank_page = if let Unwritten::Page(number) = unwritten { Some(number) } else { None };
+        // A transaction that has begun meanwhile can make a file look like anything.
+        (!is_in_use(file, &open)).then_some(Self { may_have_writer, blank_page })
+    }
+}
+
+/// Whether a process is known to write the database as SQLite would not. This is slow while any process can write it.
+#[must_use]
+pub fn has_copier(file: &Path) -> bool {
+    let Ok(open) = LockFile::open_to_read(file) else { return false };
+    let mut header = [0; HEADER_BYTES];
+    open.is_open_for_writing() != Some(false)
+        && !is_in_use(file, &open)
+        && open.0.read_exact_at(&mut header, 0).is_ok()
+        && processes::has_copier(file, writer_version(&header))
+}
+
+fn is_in_use(file: &Path, open: &LockFile) -> bool {
+    let layout = Layout::of(file);
+    let has_write_lock = !matches!(open.other_lock(EXCLUSIVE), Ok(Access::Unlocked | Access::Shared));
+    has_write_lock || SIGNS_OF_USE.iter().any(|suffix| layout.sidecar(suffix).exists())
+}
+
+fn find_unwritten(LockFile(file): &LockFile, blank_page: Option<PageNumber>) -> io::Result<Option<Unwritten>> {
+    let mut header = [0; HEADER_BYTES];
+    file.read_exact_at(&mut header, 0)?;
+    let shape = read_shape(header, HEADER_BYTES, file.metadata()?.len());
+    let Some(shape) = shape.ok().filter(|_| !is_encrypted(&header)) else { return Ok(None) };
+    let mut read = |number, page: &mut [u8]| file.read_exact_at(page, u64::from(number - 1) * page.len() as u64);
+    if let Some(number) = blank_page {
+        let mut page = vec![0; shape.page_size as usize];
+        read(number, &mut page)?;
+        if is_zero(&page) {
+            return Ok(Some(Unwritten::Page(number)));
+        }
+    }
+    unwritten::find(shape.page_size, shape.pages, &mut read)
+}

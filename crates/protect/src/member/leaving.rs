@@ -88,10 +88,11 @@ impl Launcher {
 
     /// Lets a new file take the name of a database that is still open. Returns whether it may.
     fn accept_replacement(&mut self, database: &Database) -> bool {
-        // The loss of every database is more likely an accident, after which the program has created empty ones.
         let members = self.registry.databases.locked().clone();
         let has_others = members.iter().any(|member| !member.capture.has_left());
-        let Some(replaced) = database.capture.as_replaced().filter(|_| has_others) else { return false };
+        // The loss of every database is more likely an accident, if the program has only created empty ones since.
+        let is_intended = has_others || database.capture.has_supplied_successor();
+        let Some(replaced) = database.capture.as_replaced().filter(|_| is_intended) else { return false };
         self.replaced.push(replaced);
         true
     }

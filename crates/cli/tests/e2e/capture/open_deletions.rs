@@ -103,6 +103,45 @@ fn new_database_can_take_the_name_while_the_old_connection_is_idle() {
     }
 }
 
+/// Regression: a restore of a backup stopped the program, as the loss of every database does.
+#[test]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn only_database_can_be_replaced_beside_an_idle_connection_unless_sqlite_creates_the_new_one() {
+    type Replacement = fn(&Place);
+    let rename: Replacement = |place| fs::rename(place.path("backup.db"), place.path(TENANT)).unwrap();
+    let copy: Replacement = |place| _ = fs::copy(place.path("backup.db"), place.path(TENANT)).unwrap();
+    let cases: [(&str, &str, &[&str], Option<Replacement>); 5] = [
+        ("", "DELETE", &[], Some(rename)),
+        ("--files", "WAL", &["-wal", "-shm"], Some(rename)),
+        ("", "WAL", &["", "-wal", "-shm"], Some(copy)),
+        ("--files", "DELETE", &[""], Some(copy)),
+        ("", "DELETE", &[""], None),
+    ];
+    for (flags, mode, suffixes, replace) in cases {
+        let place = Place::new(Kind::Folder);
+        create(&place, TENANT, 1);
+        create(&place, "backup.db", 7);
+        let gated = place.gated(&format!("URL data/ {flags}"));
+        let open = Connection::open(place.path(TENANT)).unwrap();
+        open.execute_batch(&format!("PRAGMA journal_mode = {mode}; {}", insert(2))).unwrap();
+        confirm(&gated);
+        delete_files(&place, suffixes);
+        let Some(replace) = replace else {
+            create(&place, TENANT, 7);
+            gated.capture.ends(1, "file_replaced");
+            assert_eq!(place.restored("URL/tenant/a.db"), "1,2");
+            continue;
+        };
+        replace(&place);
+        stock_write(&place.path(TENANT), &insert(8));
+        confirm(&gated);
+        assert_eq!(place.restored("URL/tenant/a.db"), "7,8", "{flags} {mode}");
+        drop(open);
+        gated.capture.stop();
+    }
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn slow_stop_after_a_commit_to_a_renamed_database_does_not_delete_it() {

@@ -238,9 +238,11 @@ impl Table {
         for part in Part::LOGS.into_iter().chain([Part::Database]) {
             if let Some(ids) = name.strip_suffix(part.suffix().as_bytes()).and_then(|database| names.get(database)) {
                 note(ids, meaning(part));
-                // SQLite renames no journal. This one has no writer, and may undo pages that were logged before it came.
-                if part == Part::Journal && event.events() == ReadFlags::MOVED_TO {
-                    note(ids, Event::Closed(part));
+                match (part, event.events()) {
+                    // SQLite renames no journal. This one has no writer, and may undo pages that were logged before it came.
+                    (Part::Journal, ReadFlags::MOVED_TO) => note(ids, Event::Closed(part)),
+                    (Part::Database, ReadFlags::MOVED_TO) => note(ids, Event::MovedIn),
+                    _ => {}
                 }
             }
         }

@@ -47,6 +47,8 @@ pub(crate) enum Event {
     Closed(Part),
     /// The same for the database file under any name or none, if [`Files::watches_inode`].
     InodeClosed,
+    /// Follows the creation of the database's name, if that was a rename.
+    MovedIn,
     Removed(Part),
     /// Events were lost, and these files exist now.
     Found(Logs),

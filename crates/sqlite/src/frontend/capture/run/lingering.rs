@@ -13,7 +13,7 @@ use crate::frontend::capture::context::{CaptureError, Result};
 use crate::frontend::capture::decide::hold::Progress;
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE, Identity};
-use crate::frontend::capture::source::{Ending, Mark};
+use crate::frontend::capture::source::{Ending, Mark, Successor};
 use crate::sys::guard::lock;
 use highwater_client::code::Code;
 use std::sync::Arc;
@@ -60,6 +60,12 @@ impl Capture {
         let text = "was replaced while it was open, and a connection has committed to the old file. Close every \
             connection to a database before you replace it";
         Some(ReplacedFile { file, mark, error: self.context.error(Code::FileReplaced, text) })
+    }
+
+    /// Whether the file that has taken its name was moved or copied there, rather than created by SQLite.
+    #[must_use]
+    pub fn has_supplied_successor(&self) -> bool {
+        self.shared.source().is_some_and(|source| source.reader().successor == Some(Successor::Supplied))
     }
 
     /// The count of commits that a file which has left its name may have. `None` if it may have more.

@@ -116,7 +116,7 @@ impl Reader {
     /// Whether the file was deleted, and all that has been read is its own.
     fn has_own_rest(&mut self) -> io::Result<bool> {
         // The event of a file that has taken the name may be late, or lost with the folder.
-        let has_unseen_successor = !self.has_successor && self.version(Part::Database)?.is_some();
+        let has_unseen_successor = self.successor.is_none() && self.version(Part::Database)?.is_some();
         let has_left = matches!(self.state.ending(), Some(Ending::Left { .. }));
         Ok(has_left && self.database.is_deleted() && !has_unseen_successor && self.state.rest().is_some())
     }

@@ -6,6 +6,27 @@ use super::state::{Changes, Ending};
 use crate::frontend::capture::platform::{Event, Part};
 use std::io;
 
+/// Where a file that has taken the database's name has come from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Successor {
+    Empty,
+    /// It was moved or copied there, as a backup is.
+    Supplied,
+    /// SQLite has created it, as it does unasked if a database is missing.
+    Initialized,
+}
+
+impl Successor {
+    pub(super) fn after(self, event: &Event) -> Self {
+        match (self, event) {
+            (Self::Empty, Event::MovedIn | Event::Written(Part::Database)) => Self::Supplied,
+            // Lost events may have shown a log.
+            (Self::Empty, Event::Created(Part::Wal | Part::Journal) | Event::Found(_)) => Self::Initialized,
+            _ => self,
+        }
+    }
+}
+
 impl Reader {
     /// A careful restore deletes the `-wal` of a closed database, and then replaces the file.
     pub(super) fn apply_after_end(&mut self, event: Event) -> io::Result<()> {
@@ -25,7 +46,7 @@ impl Reader {
     /// Keeps the rest up to date, or drops it if a log or a write may not be this database's.
     fn follow_logs(&mut self, event: Event) -> io::Result<()> {
         match event {
-            _ if self.has_successor || !self.state.takes_frames() => {}
+            _ if self.successor.is_some() || !self.state.takes_frames() => {}
             // A new `-wal` may lack the commits of a deleted one.
             Event::Found(_) | Event::Written(Part::Database) | Event::Created(Part::Wal) => self.state.drop_rest(),
             Event::Created(Part::Database) | Event::Removed(Part::Database) => {}
@@ -42,10 +63,10 @@ impl Reader {
     /// The new file would use any log that is still in place, and frames may have been read since it came.
     pub(super) fn note_successor(&mut self) {
         let has_logs = self.wal.is_some() || self.has_shm || self.journal.is_some();
-        if has_logs && !self.has_successor {
+        if has_logs && self.successor.is_none() {
             self.state.drop_rest();
         }
-        self.has_successor = true;
+        self.successor = Some(Successor::Empty);
     }
 
     /// Whether the `-wal` was deleted from a database that has been closed ever since.

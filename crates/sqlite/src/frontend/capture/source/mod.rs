@@ -23,6 +23,7 @@ mod view;
 mod wal;
 
 pub(super) use comparison::{Snapshot, Target};
+pub(super) use ending::Successor;
 pub(super) use frames::Span;
 pub use frames::read_published;
 pub(super) use index::Index;

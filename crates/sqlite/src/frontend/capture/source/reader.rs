@@ -3,6 +3,7 @@
 //! SQLite writes the database file only while a log covers those pages. So the order of the events shows which log
 //! explains each write, and any other write costs a comparison of the whole file.
 
+use super::ending::Successor;
 use super::frames::Span;
 use super::journal::Journal;
 use super::mark::Mark;
@@ -81,7 +82,7 @@ pub(crate) struct Reader {
     pub(super) shrunk_from: Option<u32>,
     /// No journal has ended since the last write, which may therefore be of a transaction without one.
     pub(super) has_unjournaled_write: bool,
-    pub(super) stray_writer: StrayWriter,
+    pub stray_writer: StrayWriter,
     /// A `.lock` that its holder does not release between its transactions.
     pub(super) kept_dot_lock: Option<Identity>,
     /// The first state was read under a lock that may have been a transaction's.
@@ -106,8 +107,8 @@ pub(crate) struct Reader {
     pub was_used: bool,
     /// A connection has followed the end.
     pub(super) was_reopened: bool,
-    /// Another file has taken the name, and later events are that file's.
-    pub(super) has_successor: bool,
+    /// The last file that has taken the name. Later events are that file's.
+    pub successor: Option<Successor>,
     /// The count of commits when the file was found to have left its name.
     pub mark_at_departure: Option<Mark>,
     pub(super) last: Last,
@@ -150,7 +151,7 @@ impl Reader {
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
             was_reopened: false,
-            has_successor: false,
+            successor: None,
             mark_at_departure: None,
             last: Last::Closed,
             quiet_stamp: None,
@@ -299,11 +300,13 @@ impl Reader {
 
     fn absorb(&mut self, events: Vec<Event>) -> io::Result<()> {
         for event in events {
-            if let Event::InodeClosed = event {
-                self.journal.iter_mut().for_each(Journal::note_database_close);
-                continue;
-            }
+            self.successor = self.successor.map(|successor| successor.after(&event));
             let last = match event {
+                Event::InodeClosed => {
+                    self.journal.iter_mut().for_each(Journal::note_database_close);
+                    continue;
+                }
+                Event::MovedIn => continue,
                 Event::Closed(Part::Database) => Last::Closed,
                 Event::Written(Part::Database) => Last::DatabaseWritten,
                 Event::Closed(Part::Wal) if self.last != Last::Closed => Last::WalClosed,

@@ -45,6 +45,8 @@ pub(super) struct Disk {
     moved_in: BTreeSet<PathBuf>,
     read_moved_in: BTreeSet<PathBuf>,
     pub has_overflowed: bool,
+    /// Only paths that have a watch can be watched again.
+    pub lacks_watches: bool,
 }
 
 impl Disk {
@@ -179,7 +181,10 @@ impl Files for SharedDisk {
 
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
         self.kind(path)?;
-        let watches = &mut self.disk.borrow_mut().watches;
+        let Disk { watches, lacks_watches, .. } = &mut *self.disk.borrow_mut();
+        if *lacks_watches && !watches.contains_key(path) {
+            return Err(ErrorKind::StorageFull.into());
+        }
         if !self.is_outside && watches.get(path) != Some(&Watch::EntriesAndWrites) {
             watches.insert(path.to_owned(), watch);
         }

@@ -40,6 +40,7 @@ fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
         "read",
         "damage",
         "overflow",
+        "no watches",
         "outage",
         "takeover",
         "postpone",

@@ -265,6 +265,11 @@ impl World {
             87..95 => _ = self.store.apply_late_write(),
             95..97 => *is_disk_full = true,
             97..110 => *is_disk_full = false,
+            110 => {
+                trace.push("no watches");
+                self.disk.borrow_mut().lacks_watches = true;
+            }
+            111..114 => self.disk.borrow_mut().lacks_watches = false,
             _ => {}
         }
         if self.chance(15) { self.respond() } else { Ok(()) }

@@ -59,6 +59,7 @@ pub(crate) struct Tree<F> {
     named: BTreeSet<String>,
     plain_warnings: usize,
     gap_warnings: usize,
+    has_warned_of_watches: bool,
 }
 
 impl<F: Files> Tree<F> {
@@ -84,6 +85,7 @@ impl<F: Files> Tree<F> {
             named: BTreeSet::new(),
             plain_warnings: 0,
             gap_warnings: 0,
+            has_warned_of_watches: false,
         }
     }
 
@@ -116,7 +118,18 @@ impl<F: Files> Tree<F> {
 
     fn walk(&mut self, paths: Vec<PathBuf>, is_member: &dyn Fn(&Path) -> bool) -> Result<Found> {
         let Self { files, root, excluded, has_catalog, followed, .. } = self;
-        Walk { files, root, excluded, has_catalog: *has_catalog, followed, is_member }.run(paths)
+        let mut found = Walk { files, root, excluded, has_catalog: *has_catalog, followed, is_member }.run(paths)?;
+        if let Some(path) = found.unwatched.first().filter(|_| !self.has_warned_of_watches) {
+            log!(
+                "warning: no inotify watch is left for {}, so every response waits for a search there. Raise \
+                 fs.inotify.max_user_watches, or --exclude folders without databases",
+                path.display()
+            );
+            self.has_warned_of_watches = true;
+        }
+        // No event would show a new database there. Each examination tries the watch again.
+        self.revisited.append(&mut found.unwatched);
+        Ok(found)
     }
 
     /// Watches the folder of a member that is behind a symbolic link. The program creates its next database there too.

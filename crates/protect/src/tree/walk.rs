@@ -30,6 +30,8 @@ pub(crate) struct Found {
     /// The folders that have, or have had, a run with `--files`.
     pub files_roots: BTreeSet<PathBuf>,
     pub uncovered: BTreeMap<PathBuf, Uncovered>,
+    /// The paths for which no inotify watch was left.
+    pub unwatched: BTreeSet<PathBuf>,
 }
 
 pub(crate) struct Walk<'a, F> {
@@ -66,11 +68,6 @@ impl<F: Files> Walk<'_, F> {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && path != self.root => {
                     let reason = self.unreadable(&path);
                     found.uncovered.insert(path, reason);
-                }
-                // That is how inotify reports its limit.
-                Err(error) if error.kind() == ErrorKind::StorageFull => {
-                    let advice = "raise fs.inotify.max_user_watches, or --exclude directories without databases";
-                    return Err(Error::Other(format!("cannot watch {}; {advice}", path.display())));
                 }
                 Err(error) => return Err(Error::Other(format!("cannot examine {}: {error}", path.display()))),
             }
@@ -134,6 +131,18 @@ impl<F: Files> Walk<'_, F> {
         }
     }
 
+    fn watch(&mut self, path: &Path, watch: Watch, found: &mut Found) -> io::Result<()> {
+        match self.files.watch(path, watch) {
+            // That is how inotify reports its limit, which any other process of this user can reach.
+            Err(error) if error.kind() == ErrorKind::StorageFull => {
+                // Without the final slash of a link that counts as a folder.
+                found.unwatched.insert(path.components().collect());
+                Ok(())
+            }
+            watched => watched,
+        }
+    }
+
     fn examine_directory(&mut self, path: &Path, unread: &mut Vec<PathBuf>, found: &mut Found) -> io::Result<()> {
         match self.owner(path) {
             Some(file) if self.is_below_root(path) => {
@@ -144,9 +153,9 @@ impl<F: Files> Walk<'_, F> {
                 // database awake, and does not stop it.
                 drop(self.files.watch(path, Watch::Entries));
             }
-            _ if active(Bug::ProtectIgnoresWrites) => self.files.watch(path, Watch::Entries)?,
+            _ if active(Bug::ProtectIgnoresWrites) => self.watch(path, Watch::Entries, found)?,
             // Any file can be emptied and become a database while it stays open.
-            _ => self.files.watch(path, Watch::EntriesAndWrites)?,
+            _ => self.watch(path, Watch::EntriesAndWrites, found)?,
         }
         unread.extend(self.files.entries(path)?);
         Ok(())
@@ -162,7 +171,7 @@ impl<F: Files> Walk<'_, F> {
             || (self.files.has_hard_links(path) && is_placeholder())
             || path.parent().is_some_and(|folder| self.owner(folder).is_some())
         {
-            self.files.watch(path, Watch::NextChange)?;
+            self.watch(path, Watch::NextChange, found)?;
             content = classify::content(self.files, path)?;
         }
         if content.is_none() && !self.can_capture(path) && !classify::has_stream(self.files, path) {

@@ -1,8 +1,8 @@
-//! File systems that are mounted in a protected directory while the program runs.
+//! Changes to the mounts and the limits of a protected directory while the program runs.
 
 use super::place::{Kind, Place};
 use super::programs::create;
-use super::site::CREATE;
+use super::site::{CREATE, insert};
 use crate::content::SHELL;
 use crate::fixture::{ProcessOutput, program};
 use std::fs;
@@ -20,5 +20,25 @@ fn database_on_a_new_mount_is_replicated() {
     command.args(["--map-root-user", "--mount", env!("CARGO_BIN_EXE_highwater"), "protect", &place.url, "data/"]);
     command.args(["--", "sh", "-c", &script]).current_dir(place.path(""));
     ProcessOutput::of(&mut command, b"").ok();
+    assert_eq!(place.restored("URL/tenant/a.db"), "1");
+}
+
+/// Regression: a new folder or an empty journal stopped the program.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn databases_are_replicated_after_the_last_inotify_watch() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "data/app.db", 1);
+    // That limit is the user namespace's own.
+    let script = format!(
+        "echo 1 > /proc/sys/user/max_inotify_watches && mkdir data/tenant && \
+         {SHELL} data/app.db 'PRAGMA journal_mode = TRUNCATE; {}' && sleep 1 && {SHELL} data/tenant/a.db '{CREATE}'",
+        insert(2)
+    );
+    let mut command = program("unshare");
+    command.args(["--map-root-user", env!("CARGO_BIN_EXE_highwater"), "protect", &place.url, "data/"]);
+    command.args(["--", "sh", "-c", &script]).current_dir(place.path(""));
+    ProcessOutput::of(&mut command, b"").ok();
+    assert_eq!(place.restored("URL/app.db"), "1,2");
     assert_eq!(place.restored("URL/tenant/a.db"), "1");
 }

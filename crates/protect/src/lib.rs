@@ -34,6 +34,7 @@ mod log;
 mod arrival;
 mod captures;
 mod config;
+mod descriptors;
 mod driver;
 mod error;
 pub mod files;

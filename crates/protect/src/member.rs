@@ -4,6 +4,7 @@ mod leaving;
 pub(crate) mod successors;
 
 use crate::arrival;
+use crate::descriptors;
 use crate::driver::Host;
 use crate::error::{Error, Result};
 use crate::inventory::DirectoryRecord;
@@ -323,6 +324,7 @@ impl Host for Launcher {
             warn_of_default_window(file, others.iter().filter_map(|it| it.capture.retention()));
         }
         self.registry.databases.locked().push(database.clone());
+        descriptors::warn_if_scarce(self.registry.databases.locked().len());
         self.registry.renames.note_arrival(&database.name.relative);
         Ok(Some(database))
     }

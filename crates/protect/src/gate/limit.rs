@@ -6,7 +6,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// Descriptors that connections leave to each database that is named.
 const DATABASE_DESCRIPTORS: u64 = 64;
 /// The same for a directory, whose databases share most of what a single one needs.
-const DIRECTORY_DESCRIPTORS: u64 = 20 * DATABASES_MAX as u64;
+const DIRECTORY_DESCRIPTORS: u64 = crate::descriptors::PER_DATABASE * DATABASES_MAX as u64;
 /// The range of the default. The upper end limits the memory that clients can take.
 const DEFAULT_MIN: u64 = 1_000;
 const DEFAULT_MAX: u64 = 50_000;

@@ -4,6 +4,7 @@ use super::outage::outlast;
 use super::pattern_warnings::{warn_of_dropped, warn_of_newly_excluded, warn_of_unrestored};
 use super::{Planned, Ready, Start, adoption, clashes, empty, moved, unfinished, unsent, vacated};
 use crate::config::{DATABASES_MAX, Listing};
+use crate::descriptors;
 use crate::driver::too_many_databases;
 use crate::error::{Error, Result};
 use crate::files::{Disk, Opening, Remembered};
@@ -22,7 +23,6 @@ use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     DirectoryStream, Started, UnusedFolder, WriterRecord, awaits_first_upload, create_directories, holds_database,
 };
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::ReadDir;
 use std::os::unix::fs::MetadataExt as _;
@@ -30,9 +30,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
-
-/// Enough for the most databases, and for the gate.
-const DESCRIPTORS_WANTED: u64 = 65_536;
 
 /// Whether it is missing, or is as a new volume leaves it: empty, and only root's to write.
 pub(super) fn is_new(path: &Path) -> bool {
@@ -51,12 +48,7 @@ pub(super) fn create(path: &Path) -> Result<PathBuf> {
 pub(super) fn open(root: PathBuf, excluded: &Exclusions) -> Result<Tree<OsFiles>> {
     let watcher =
         Watcher::new().map_err(Error::io("cannot watch the directory; raise fs.inotify.max_user_instances"))?;
-    let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
-    let wanted = maximum.map_or(DESCRIPTORS_WANTED, |maximum| maximum.min(DESCRIPTORS_WANTED));
-    if current.is_some_and(|current| current < wanted) {
-        // A database that lacks a descriptor says so.
-        _ = setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum });
-    }
+    descriptors::raise_limit();
     Ok(Tree::new(OsFiles(Some(watcher)), root, excluded))
 }
 
@@ -575,6 +567,7 @@ impl DirectoryStart<'_> {
         if files.len() + others > DATABASES_MAX {
             return Err(too_many_databases(&self.directory.root));
         }
+        descriptors::warn_if_scarce(files.len() + others);
         let mut planned = Vec::new();
         for file in files {
             let name = self.directory.name(file)?;

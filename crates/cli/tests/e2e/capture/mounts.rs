@@ -42,3 +42,17 @@ fn databases_are_replicated_after_the_last_inotify_watch() {
     assert_eq!(place.restored("URL/app.db"), "1,2");
     assert_eq!(place.restored("URL/tenant/a.db"), "1");
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn low_limit_on_open_files_is_named_before_it_is_reached() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "template.db", 1);
+    // The first run creates the databases, and the second starts with them.
+    for script in ["for n in $(seq 13); do cp template.db data/$n.db; done", "true"] {
+        let mut command = program("prlimit");
+        command.args(["--nofile=256", env!("CARGO_BIN_EXE_highwater"), "protect", &place.url, "data/"]);
+        command.args(["--", "sh", "-c", script]).current_dir(place.path(""));
+        ProcessOutput::of(&mut command, b"").fails(0, &["13 databases can need 260 open files, but the limit is 256"]);
+    }
+}

@@ -172,6 +172,25 @@ fn open_without_a_journal(place: &Place, target: &str, vfs: &str) -> (Gated, Con
     (gated, open)
 }
 
+/// Regression: a long import held every response.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn running_transaction_without_a_journal_holds_no_response_unless_a_commit_is_unread() {
+    for (target, url) in [("data/", "URL/a.db"), (FILE, "URL")] {
+        let place = Place::new(Kind::Folder);
+        let (gated, open) = open_without_a_journal(&place, target, "unix");
+        open.execute_batch(SPILL).unwrap();
+        confirm(&gated);
+        assert_eq!(place.restored(url), "1");
+        unseen(&gated, || open.execute_batch(&format!("COMMIT; {}", SPILL.replace('7', "8"))).unwrap());
+        let client = respond(&gated);
+        assert_silent(&client);
+        open.execute_batch("ROLLBACK").unwrap();
+        assert_eq!(line(&client).as_deref(), Ok("saved\n"));
+        assert_eq!(place.restored(url), "7");
+    }
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn transaction_without_a_journal_is_not_stored_while_it_holds_a_dot_lock() {

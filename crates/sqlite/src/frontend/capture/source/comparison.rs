@@ -217,6 +217,7 @@ impl Comparison<'_> {
         let journaled = view.journaled_now()?;
         let is_wal_reset = view.is_wal_reset()?;
         let was_locked = is_locked()?;
+        let unlocked_header = self.source.unlocked_header(&view)?;
         // Before the poll, which then has every write of a copy that has ended unseen.
         let is_unexamined = self.source.reader().stray_writer == StrayWriter::Unexamined;
         let is_copying = is_unexamined && self.source.files.has_copier(writer_version(&view.header));
@@ -256,6 +257,7 @@ impl Comparison<'_> {
             reader.state.miss();
             return Ok(Round::Torn);
         }
+        reader.unlocked_header = unlocked_header;
         reader.is_counter_checked = true;
         reader.shrunk_from = None;
         if !self.unread.pages.is_empty() {

@@ -50,7 +50,10 @@ pub(crate) enum ReadError {
     Ended,
     #[error("it is written faster than it can be compared")]
     TooBusy,
-    #[error("it is locked, and has no journal that would show which of its writes are committed")]
+    #[error(
+        "it is locked, and has no journal that would show which of its writes are committed. If that lasts, turn off \
+         exclusive locking, use a journal mode other than MEMORY and OFF, or leave a cache out with --exclude"
+    )]
     Locked,
     #[error("its -wal has a commit without checksums, which can be read only after a checkpoint")]
     NoChecksums,
@@ -133,6 +136,7 @@ impl Source {
         if view.wal.is_some() || view.has_hot_journal() || !is_logged(&view) {
             return Ok(None);
         }
+        reader.unlocked_header = self.unlocked_header(&view)?;
         reader.state.cut();
         reader.counter = change_counter(&view.header);
         reader.logged_counter = Some(reader.counter);

@@ -74,6 +74,9 @@ pub(crate) struct Reader {
     pub(super) counter: u32,
     /// The change counter's value when a state was last logged.
     pub(super) logged_counter: Option<u32>,
+    /// The header of the last snapshot, if no connection had the exclusive lock. Any later commit in rollback mode then
+    /// changes it, even with exclusive locking.
+    pub(super) unlocked_header: Option<[u8; HEADER_BYTES]>,
     /// A whole round of a comparison has found `counter` since it was last set.
     pub(super) is_counter_checked: bool,
     /// SQLite truncates the file after it has deleted the journal. So a write that is the very next event counts as
@@ -132,6 +135,7 @@ impl Reader {
             orphans: Vec::new(),
             counter: 0,
             logged_counter: None,
+            unlocked_header: None,
             is_counter_checked: true,
             may_shrink_from: None,
             shrunk_from: None,
@@ -433,7 +437,8 @@ impl Reader {
         }
         let is_covered = self.assign_write();
         if !is_covered {
-            if self.stray_writer == StrayWriter::None {
+            let has_logged_all = matches!(self.state, State::Following(_)) && self.unlogged.is_empty();
+            if self.stray_writer == StrayWriter::None || (self.stray_writer == StrayWriter::Done && has_logged_all) {
                 self.stray_writer = StrayWriter::Unexamined;
             }
             // A connection that is still open may have left WAL mode.

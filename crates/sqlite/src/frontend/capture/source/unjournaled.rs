@@ -3,8 +3,11 @@
 //! That is SQLite in the journal modes `MEMORY` and `OFF`, where only a lock shows a transaction, or a program that copies
 //! another database over the file without truncating it.
 
-use super::Source;
-use super::reader::Reader;
+use super::reader::{Depth, Reader};
+use super::state::StrayWriter;
+use super::view::View;
+use super::{ReadError, Source};
+use crate::formats::first_page::{HEADER_BYTES, is_in_wal_mode};
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::{Access, Identity, PENDING, SHARED};
 use std::io;
@@ -44,6 +47,32 @@ impl<'a> LockProbe<'a> {
 }
 
 impl Source {
+    /// The view's header, if the next commit must change that. The holder of a lock raises the change counter only once.
+    pub(super) fn unlocked_header(&self, view: &View) -> io::Result<Option<[u8; HEADER_BYTES]>> {
+        if is_in_wal_mode(&view.header) {
+            return Ok(None);
+        }
+        let is_locked = self.database.other_lock(SHARED)? == Access::Exclusive || self.files.dot_lock().is_some();
+        Ok((!is_locked).then_some(view.header))
+    }
+
+    /// Whether only a running transaction has written the file since the last state that was logged. That state cannot
+    /// be read again until the transaction ends, but it still has every commit.
+    pub fn has_only_uncommitted_writes(&self) -> Result<bool, ReadError> {
+        if !self.reader().stray_writer.is_open() {
+            return Ok(false);
+        }
+        // A commit writes the header first, and keeps its lock until it is done.
+        let is_locked = self.database.other_lock(SHARED)? == Access::Exclusive;
+        let mut header = [0; HEADER_BYTES];
+        self.database.read_at(&mut header, 0)?;
+        // After those reads, so that it shows the close of any copy that has brought the same header.
+        let reader = self.poll(Depth::Thorough)?;
+        let has_one_writer = matches!(reader.stray_writer, StrayWriter::Unexamined | StrayWriter::Connected);
+        let is_snapshot_logged = reader.unlogged.is_empty() && reader.wal.is_none();
+        Ok(is_locked && has_one_writer && is_snapshot_logged && reader.unlocked_header == Some(header))
+    }
+
     /// Stops waiting for a lock under which nothing has been written. It may be idle, as in exclusive locking mode.
     pub fn accept_unwritten_lock(&self) {
         let mut reader = self.reader();

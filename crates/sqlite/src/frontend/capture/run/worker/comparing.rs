@@ -10,6 +10,7 @@ use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::source::{Ending, Source, Stray, StrayWriter};
 use crate::frontend::capture::unfinished::{UnfinishedCopy, has_copier};
+use crate::sys::guard::lock;
 use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,6 +30,11 @@ pub fn full_comparisons() -> u64 {
 
 impl Worker {
     pub(super) fn compare(&mut self, mirror: &Mirror, source: &Arc<Source>) -> Result<Outcome> {
+        // The end must compare, because the next start trusts a file that was closed in order.
+        let is_finishing = lock(&self.shared.queue).machine.is_finishing();
+        if !is_finishing && source.has_only_uncommitted_writes().map_err(|error| self.context.unreadable(error))? {
+            return Ok(Outcome::Logged { lsn: mirror.engine.last_lsn(), needs_checkpoint: false });
+        }
         let started = Instant::now();
         let image = self.take_image(mirror, source)?;
         if image.snapshot.changes.needs_scan() {

@@ -36,6 +36,8 @@ struct Run {
     transactions: u32,
     comparisons: u32,
     scans: u32,
+    /// How often a running transaction without a journal has needed no comparison.
+    passed_transactions: u32,
 }
 
 impl Run {
@@ -44,7 +46,17 @@ impl Run {
         Self::act_until(&kernel, Action::Rename { is_wal: mode.is_wal() }, |_| false);
         let source = Source::open(kernel.clone()).unwrap().unwrap();
         let mirror = Database::default();
-        let mut run = Self { seed, kernel, source, mirror, position: 1, transactions: 0, comparisons: 0, scans: 0 };
+        let mut run = Self {
+            seed,
+            kernel,
+            source,
+            mirror,
+            position: 1,
+            transactions: 0,
+            comparisons: 0,
+            scans: 0,
+            passed_transactions: 0,
+        };
         run.confirm();
         run.act(&[Action::Open(mode)]);
         Self { comparisons: 0, scans: 0, ..run }
@@ -141,6 +153,10 @@ impl Run {
         let is_logged = match spans {
             Some(spans) => self.log(&spans),
             None if self.has_found_deletion() => return false,
+            None if self.source.has_only_uncommitted_writes().unwrap_or(false) => {
+                self.passed_transactions += 1;
+                true
+            }
             None => self.compare(),
         };
         if !is_logged {
@@ -206,6 +222,7 @@ struct Coverage {
     transactions: u32,
     /// Comparisons that read only named pages.
     partial_comparisons: u32,
+    passed_transactions: u32,
     leases: u32,
     created_logs: u32,
     kills: u32,
@@ -221,6 +238,7 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
         let run = simulate(seed, modes);
         coverage.transactions += run.transactions;
         coverage.partial_comparisons += run.comparisons - run.scans;
+        coverage.passed_transactions += run.passed_transactions;
         coverage.leases += run.kernel.world().leases;
         coverage.created_logs += run.kernel.world().created_logs;
         coverage.kills += run.kernel.world().program.kills;
@@ -249,6 +267,11 @@ fn deleted_journals_are_followed_in_any_interleaving() {
 #[test]
 fn mixed_journal_modes_are_compared_in_any_interleaving() {
     assert!(simulate_all(&[Mode::Delete, Mode::Truncate, Mode::Persist, Mode::Exclusive, Mode::Memory]).leases > 0);
+}
+
+#[test]
+fn running_transactions_without_a_journal_pass_no_commit_in_any_interleaving() {
+    assert!(simulate_all(&[Mode::Memory, Mode::Memory, Mode::Exclusive]).passed_transactions > 20);
 }
 
 #[test]

@@ -210,6 +210,45 @@ fn program_without_a_gate_can_delete_or_replace_a_database_right_after_a_commit(
     }
 }
 
+/// Regression: its lock hid that nothing was committed, so a scratch database stopped the program.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn program_without_a_gate_can_delete_a_database_that_it_has_locked_for_good() {
+    let (place, mut run, open) =
+        commit_and_leave("", "DELETE; PRAGMA locking_mode = EXCLUSIVE", |place| delete_files(place, &[""]));
+    run.wait_for(WARNING);
+    stock_write(&place.path(MAIN), &insert(2));
+    wait_for("the commit", || (place.restored("URL/main.db") == "1,2").then_some(()));
+    open.execute_batch(&insert(4)).unwrap();
+    run.ends(1, "file_replaced");
+}
+
+/// Regression: the program was stopped, although the new name had every commit.
+#[test]
+#[cfg(all(target_os = "linux", not(feature = "portable")))]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn open_database_can_be_renamed_without_its_wal_right_after_a_commit_only_if_that_is_checkpointed() {
+    for is_checkpointed in [true, false] {
+        let (place, gated, open) = with_open_tenant("", "WAL");
+        unseen(&gated, || {
+            open.execute_batch(&insert(3)).unwrap();
+            if is_checkpointed {
+                open.execute_batch("PRAGMA wal_checkpoint(TRUNCATE)").unwrap();
+            }
+            fs::rename(place.path(TENANT), place.path("data/new.db")).unwrap();
+        });
+        if !is_checkpointed {
+            gated.capture.ends(1, "file_replaced");
+            continue;
+        }
+        confirm(&gated);
+        assert_eq!(place.restored("URL/new.db"), "1,2,3");
+        drop(open);
+        confirm(&gated);
+        gated.capture.stop();
+    }
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn program_without_a_gate_is_stopped_by_its_next_commit_to_the_deleted_database() {
@@ -227,7 +266,9 @@ fn program_without_a_gate_is_stopped_by_its_next_commit_to_the_deleted_database(
 fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
     type Deletion = fn(&Place);
     let folder: Deletion = |place| fs::remove_dir_all(place.path("data/tenant")).unwrap();
-    let cases: [(&str, &str, Deletion, bool, bool); 8] = [
+    let cases: [(&str, &str, Deletion, bool, bool); 10] = [
+        ("", "OFF", |place| delete_files(place, &[""]), true, false),
+        ("", "MEMORY", folder, false, false),
         ("", "DELETE", |place| delete_files(place, &[""]), true, true),
         ("--files", "DELETE", |place| delete_files(place, &[""]), true, false),
         ("", "TRUNCATE", |place| delete_files(place, &[""]), true, false),

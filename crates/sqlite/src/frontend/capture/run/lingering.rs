@@ -81,7 +81,9 @@ impl Capture {
         // Without a gate no commit is confirmed, and stopping the program would not bring an earlier one back. A file that
         // is gone before its first state was logged counts as a temporary one, whether or not capture had opened it.
         let is_awaited = setup.has_gate && self.shared.mirror.get().is_some();
-        let at_departure = reader.mark_at_departure.clone().filter(|_| !is_awaited);
+        // A response also waits for the capture of a new name.
+        let is_under_new_name = |mark: &Mark| reader.is_captured_elsewhere && mark.is_checkpointed();
+        let at_departure = reader.mark_at_departure.clone().filter(|mark| !is_awaited || is_under_new_name(mark));
         logged.into_iter().chain(at_departure).find(|mark| mark.is_last(&*source.database).unwrap_or(false))
     }
 

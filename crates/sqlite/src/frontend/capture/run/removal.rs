@@ -75,13 +75,16 @@ impl Capture {
             || Layout::of(&new).sidecar("-wal").is_file()
             || source.as_ref().is_some_and(|source| source.needs_no_log());
         let is_sound = matches!(self.ending(), None | Some(Ending::Left { .. }));
-        if !has_logs || !is_sound || !will_be_captured(&new) {
+        if !is_sound || !will_be_captured(&new) {
             return false;
         }
-        if let Some(source) = source {
-            source.reader().state.end(Ending::Left { was_open: false });
+        if let Some(mut reader) = source.as_ref().map(|source| source.reader()) {
+            reader.is_captured_elsewhere = true;
+            if has_logs {
+                reader.state.end(Ending::Left { was_open: false });
+            }
         }
-        true
+        has_logs
     }
 
     /// Whether it has stopped because the program has changed its directory, or that is damaged.

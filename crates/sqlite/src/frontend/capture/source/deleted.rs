@@ -11,7 +11,7 @@ use super::state::{Changes, Ending, State, Stray, StrayWriter};
 use super::view::View;
 use super::wal::Wal;
 use super::{ReadError, Source};
-use crate::formats::first_page::{change_counter, is_in_wal_mode};
+use crate::formats::first_page::{HEADER_BYTES, change_counter, is_in_wal_mode};
 use crate::frontend::capture::platform::Part;
 use crate::frontend::capture::platform::os::{Access, SHARED, Version};
 use std::io;
@@ -127,7 +127,19 @@ impl Reader {
         changes.add(&self.state.rest().map_or_else(Changes::torn, |rest| rest.changes()));
         let needs_journal = self.journal.as_ref().map_or(Ok(false), |journal| journal.may_be_needed())?;
         let has_wal = self.is_wal_mode || self.wals().next().is_some();
-        // A copy over the file, or a transaction without a journal, may be unfinished.
-        Ok(!changes.may_be_torn && changes.stray == Stray::None && !needs_journal && !has_wal)
+        let has_whole_writes = match changes.stray {
+            Stray::None => true,
+            // As before the deletion, a higher change counter shows a commit without a journal.
+            Stray::MayBeCommit => self.stray_writer != StrayWriter::Copying && self.has_higher_counter()?,
+            // A copy over the file may be unfinished.
+            Stray::WhileClosed | Stray::WhileOpen => false,
+        };
+        Ok(!changes.may_be_torn && has_whole_writes && !needs_journal && !has_wal)
+    }
+
+    fn has_higher_counter(&self) -> io::Result<bool> {
+        let mut header = [0; HEADER_BYTES];
+        self.database.read_at(&mut header, 0)?;
+        Ok(self.logged_counter.is_some_and(|logged| change_counter(&header) > logged))
     }
 }

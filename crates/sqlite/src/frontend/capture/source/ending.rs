@@ -86,7 +86,7 @@ impl Reader {
 
     pub(super) fn leave(&mut self, was_open: bool) {
         if self.mark_at_departure.is_none() {
-            let mark = Mark::current(self.wals().next(), &*self.database);
+            let mark = Mark::at_departure(self.wals().next(), &*self.database);
             self.mark_at_departure = Some(mark.unwrap_or(Mark::Unknown));
         }
         self.state.end(Ending::Left { was_open });

@@ -4,7 +4,7 @@ use super::index::Index;
 use super::wal::Wal;
 use crate::formats::first_page::{HEADER_BYTES, change_counter, is_in_wal_mode};
 use crate::frontend::capture::platform::Handle;
-use crate::frontend::capture::platform::os::{Access, SHARED};
+use crate::frontend::capture::platform::os::{Access, SHARED, Version};
 use std::io;
 use std::sync::Arc;
 
@@ -14,6 +14,8 @@ pub(crate) enum Mark {
     /// That of this wal-index.
     Commits(Arc<dyn Handle>, u32),
     ChangeCounter(u32),
+    /// The same with the file's time. If that stays the same, even a writer with exclusive locking has not committed.
+    Unwritten(u32, Version),
     /// The writer keeps its count in its own memory.
     Unknown,
 }
@@ -42,14 +44,31 @@ impl Mark {
         })
     }
 
+    /// Like [`Self::current`], for a file that has left its name, and so causes no more events.
+    pub(super) fn at_departure(wal: Option<&Wal>, database: &dyn Handle) -> io::Result<Self> {
+        let version = database.version()?;
+        Ok(match Self::current(wal, database)? {
+            Self::ChangeCounter(counter) => Self::Unwritten(counter, version),
+            other => other,
+        })
+    }
+
+    /// Whether the database file has every commit, even without its `-wal`.
+    pub fn is_checkpointed(&self) -> bool {
+        matches!(self, Self::Commits(shm, _) if Index::read(&**shm).is_ok_and(|it| it.backfilled == it.frames()))
+    }
+
     /// Whether the database is certain to have had no further commit.
     pub fn is_last(&self, database: &dyn Handle) -> io::Result<bool> {
         // With exclusive locking, SQLite raises neither count.
         let lock = database.other_lock(SHARED)?;
         match self {
+            Self::Unwritten(_, version) if lock == Access::Exclusive => {
+                Ok(database.version()? == *version && !is_in_wal_mode(&read_header(database)?))
+            }
             _ if lock == Access::Exclusive => Ok(false),
             Self::Commits(shm, commits) => Ok(Index::read(&**shm)?.commits == *commits),
-            Self::ChangeCounter(counter) => {
+            Self::ChangeCounter(counter) | Self::Unwritten(counter, _) => {
                 let header = read_header(database)?;
                 let has_new_wal = is_in_wal_mode(&header) && lock != Access::Unlocked;
                 Ok(!has_new_wal && change_counter(&header) == *counter)

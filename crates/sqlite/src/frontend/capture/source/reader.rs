@@ -114,6 +114,8 @@ pub(crate) struct Reader {
     pub successor: Option<Successor>,
     /// The count of commits when the file was found to have left its name.
     pub mark_at_departure: Option<Mark>,
+    /// The file was renamed, and another capture follows it under its new name.
+    pub is_captured_elsewhere: bool,
     pub(super) last: Last,
     /// No event has reported a write since this stamp.
     quiet_stamp: Option<Stamp>,
@@ -157,6 +159,7 @@ impl Reader {
             was_reopened: false,
             successor: None,
             mark_at_departure: None,
+            is_captured_elsewhere: false,
             last: Last::Closed,
             quiet_stamp: None,
             baseline: None,

@@ -73,7 +73,7 @@ fn deleted_database_gives_only_its_own_commits_in_any_interleaving() {
 #[test]
 fn commit_just_before_a_deletion_is_stored() {
     use Part::*;
-    for mode in [Mode::Wal, Mode::Delete, Mode::Truncate, Mode::Persist] {
+    for mode in [Mode::Wal, Mode::Delete, Mode::Truncate, Mode::Persist, Mode::Memory] {
         for parts in [&[Database][..], &[Database, Wal, Index, Journal], &[Journal, Wal, Index, Database]] {
             for actions in [&[Action::Commit][..], &[Action::Commit, Action::Close]] {
                 let mut run = Run::new(1, mode);

@@ -271,7 +271,7 @@ fn mixed_journal_modes_are_compared_in_any_interleaving() {
 
 #[test]
 fn running_transactions_without_a_journal_pass_no_commit_in_any_interleaving() {
-    assert!(simulate_all(&[Mode::Memory, Mode::Memory, Mode::Exclusive]).passed_transactions > 20);
+    assert!(simulate_all(&[Mode::Memory, Mode::Exclusive, Mode::Delete]).passed_transactions > 20);
 }
 
 #[test]

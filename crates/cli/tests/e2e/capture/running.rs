@@ -59,6 +59,25 @@ fn paused_capture_blocks_no_transaction() {
     assert_eq!(site.restored("SELECT count(*) FROM t"), "21");
 }
 
+/// Regression: after a burst, a checkpoint reported busy, and a copy of the file then lacked a commit.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn checkpoints_finish_beside_a_quick_writer_that_capture_keeps_up_with() {
+    let site = Site::start();
+    let capture = site.capture(&[]);
+    let application = site.connect();
+    application.execute_batch("PRAGMA busy_timeout = 0; PRAGMA synchronous = OFF").unwrap();
+    // Too few frames in all for capture to fall behind, however little CPU it gets.
+    for n in 0..400 {
+        application.execute_batch(&format!("UPDATE t SET n = {n}")).unwrap();
+        std::thread::sleep(std::time::Duration::from_micros(500));
+    }
+    let is_busy: bool = application.query_row("PRAGMA wal_checkpoint(TRUNCATE)", [], |row| row.get(0)).unwrap();
+    assert!(!is_busy);
+    capture.stop();
+    assert_eq!(site.restored(ROWS), "399");
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn overlapping_deploy_stops_the_old_command_and_keeps_its_commit() {

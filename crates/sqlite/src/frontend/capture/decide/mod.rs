@@ -4,4 +4,5 @@ pub mod evidence;
 pub mod hold;
 pub mod locks;
 pub mod machine;
+pub(super) mod pace;
 pub(super) mod stray;

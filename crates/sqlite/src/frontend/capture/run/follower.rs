@@ -3,6 +3,7 @@
 
 use super::queue::{Queue, Shared};
 use crate::frontend::capture::decide::locks::{Lock, Locks, Observation};
+use crate::frontend::capture::decide::pace::Pace;
 use crate::frontend::capture::source::{Depth, Index, Slots, Source};
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;
@@ -24,12 +25,6 @@ const RESET_LAG_FRAMES: u32 = 64;
 const WAITING_POLL: Duration = Duration::from_millis(20);
 const IDLE: Duration = Duration::from_secs(60);
 
-/// Reader locks can make a checkpoint report busy, so they are held only beside a steady writer of this speed. A slower
-/// one takes two seconds to fill a `-wal`.
-const QUICK_FRAMES_PER_SECOND: f64 = 500.0;
-const QUICK_COMMITS_MIN: u32 = 3;
-const PACE_WINDOW: Duration = Duration::from_millis(100);
-
 /// Starts the thread, unless there is no source yet.
 pub(crate) fn start(shared: &Arc<Shared>, queue: &Queue) -> io::Result<()> {
     let Some(source) = queue.source.clone() else { return Ok(()) };
@@ -41,34 +36,6 @@ pub(crate) fn stop(queue: &mut Queue) {
     queue.generation += 1;
     if let Some(source) = &queue.source {
         source.files.signal().raise();
-    }
-}
-
-/// Measures how quickly frames arrive.
-struct Pace {
-    since: Instant,
-    frames: u32,
-    commits: u32,
-    is_quick: bool,
-}
-
-impl Pace {
-    fn new(is_quick: bool) -> Self {
-        Self { since: Instant::now(), frames: 0, commits: 0, is_quick }
-    }
-
-    fn add(&mut self, before: Index, now: Index) {
-        self.frames += now.frames().saturating_sub(if now.salt == before.salt { before.frames() } else { 0 });
-        self.commits += now.commits.saturating_sub(before.commits);
-    }
-
-    /// A writer that waits for its checkpoint is about to reset the `-wal`, and so has not slowed down.
-    fn update(&mut self, is_busy: impl FnOnce() -> bool) {
-        if self.since.elapsed() >= PACE_WINDOW {
-            let rate = f64::from(self.frames) / self.since.elapsed().as_secs_f64();
-            let is_quick = rate >= QUICK_FRAMES_PER_SECOND && self.commits >= QUICK_COMMITS_MIN;
-            *self = Self::new(is_quick || (self.is_quick && is_busy()));
-        }
     }
 }
 
@@ -97,7 +64,7 @@ impl Follower {
 
     fn run(mut self) {
         let mut last = None;
-        let mut pace = Pace::new(false);
+        let mut pace = Pace::new(self.source.files.now());
         let mut active_at = Instant::now();
         let mut signals = 0;
         loop {
@@ -107,14 +74,14 @@ impl Follower {
             let found = self.source.index();
             match last.zip(found) {
                 Some(((before, earlier_file), (now, file))) if earlier_file == file => pace.add(before, now),
-                _ => pace = Pace::new(false),
+                _ => pace = Pace::new(self.source.files.now()),
             }
-            pace.update(|| self.is_busy());
+            pace.update(self.source.files.now(), || self.is_busy());
             if std::mem::replace(&mut last, found) != found {
                 active_at = Instant::now();
             }
             let index = found.map(|(index, _)| index).unwrap_or_default();
-            let needs_slots = found.is_some() && (pace.is_quick || !is_copied);
+            let needs_slots = found.is_some() && (pace.needs_locks() || !is_copied);
             self.held.take_if(|(slots, _)| !needs_slots || found.is_some_and(|(_, file)| file != slots.id()));
             // Without the locks, a miss is only more likely.
             let has_switched = needs_slots && self.switch_locks(index, is_copied).unwrap_or(false);
@@ -136,7 +103,7 @@ impl Follower {
                     active_at = Instant::now();
                 }
                 if is_idle {
-                    pace = Pace::new(false);
+                    pace = Pace::new(self.source.files.now());
                 }
             }
         }

@@ -48,3 +48,11 @@ pub(crate) enum Writing {
     /// It has closed the file.
     Ended,
 }
+
+/// The last write to a path, or change of what it names, among the events of one read.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct LastChange {
+    /// Higher for a later event.
+    pub order: usize,
+    pub is_write: bool,
+}

@@ -1,6 +1,6 @@
 //! A file system in memory, which reports changes as inotify does.
 
-use crate::platform::Watch;
+use crate::platform::{LastChange, Watch};
 use crate::tree::files::{Files, Head, Kind};
 use highwater_sqlite::capture::UnfinishedCopy;
 use std::cell::RefCell;
@@ -41,9 +41,10 @@ pub(super) struct Disk {
     watches: BTreeMap<PathBuf, Watch>,
     events: BTreeSet<PathBuf>,
     opened: BTreeSet<PathBuf>,
-    /// The new paths of renames: those with unread events, and those whose events were read last.
-    moved_in: BTreeSet<PathBuf>,
-    read_moved_in: BTreeSet<PathBuf>,
+    /// Of the unread events, and of those that were read last.
+    last_changes: BTreeMap<PathBuf, LastChange>,
+    read_changes: BTreeMap<PathBuf, LastChange>,
+    notifications: usize,
     pub has_overflowed: bool,
     /// Only paths that have a watch can be watched again.
     pub lacks_watches: bool,
@@ -64,9 +65,6 @@ impl Disk {
             }
         }
         self.files.insert(path.to_owned(), inode);
-        if !self.inodes[inode].names.is_empty() {
-            self.moved_in.insert(path.to_owned());
-        }
         self.inodes[inode].names.push(path.to_owned());
         self.notify(path, false);
     }
@@ -100,6 +98,10 @@ impl Disk {
         let folder = path.parent().and_then(|folder| self.watches.get(folder));
         if is_awaited || folder.is_some_and(|watch| !is_write || *watch == Watch::EntriesAndWrites) {
             self.events.insert(path.to_owned());
+        }
+        self.notifications += 1;
+        if folder == Some(&Watch::EntriesAndWrites) {
+            self.last_changes.insert(path.to_owned(), LastChange { order: self.notifications, is_write });
         }
     }
 }
@@ -168,10 +170,12 @@ impl Files for SharedDisk {
 
     fn find_unfinished(&self, file: &Path, _: Option<UnfinishedCopy>) -> Option<UnfinishedCopy> {
         let disk = self.disk.borrow();
-        let inode = &disk.inodes[*disk.files.get(file)?];
-        let mut copy = UnfinishedCopy::default();
-        copy.may_have_writer = inode.has_copier || inode.is_open;
-        inode.is_unfinished.then_some(copy)
+        disk.inodes[*disk.files.get(file)?].is_unfinished.then(UnfinishedCopy::default)
+    }
+
+    fn has_writer(&self, file: &Path) -> bool {
+        let disk = self.disk.borrow();
+        disk.files.get(file).is_some_and(|inode| disk.inodes[*inode].has_copier || disk.inodes[*inode].is_open)
     }
 
     fn has_copier(&self, file: &Path) -> bool {
@@ -194,7 +198,7 @@ impl Files for SharedDisk {
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
         let mut disk = self.disk.borrow_mut();
         let events = std::mem::take(&mut disk.events);
-        disk.read_moved_in = std::mem::take(&mut disk.moved_in);
+        disk.read_changes = std::mem::take(&mut disk.last_changes);
         let has_overflowed = std::mem::take(&mut disk.has_overflowed);
         Ok((!has_overflowed).then_some(events))
     }
@@ -203,8 +207,8 @@ impl Files for SharedDisk {
         std::mem::take(&mut self.disk.borrow_mut().opened)
     }
 
-    fn was_moved_in(&self, path: &Path) -> bool {
-        self.disk.borrow().read_moved_in.contains(path)
+    fn last_change(&self, path: &Path) -> Option<LastChange> {
+        self.disk.borrow().read_changes.get(path).copied()
     }
 
     fn is_quiet(&self) -> bool {

@@ -76,7 +76,9 @@ impl Program {
         let is_just_renamed = disk.inodes[inode].names.iter().any(has_wal);
         match (self.random.below(20), disk.rows(inode).cloned()) {
             (0, Some(_)) if self.chance(50) => {
-                let download = disk.create(&self.new_path(), Content::Database(Vec::new()));
+                let target = self.new_path();
+                let download = disk.create(&target, Content::Database(Vec::new()));
+                disk.notify(&target, true);
                 disk.inodes[download].is_unfinished = true;
                 disk.inodes[download].has_copier = self.chance(50);
                 "download"

@@ -1,7 +1,7 @@
 //! The file system as the walker sees it. The simulation has one in memory.
 
-use crate::platform::{Watch, Watcher};
-use highwater_sqlite::capture::{UnfinishedCopy, has_copier};
+use crate::platform::{LastChange, Watch, Watcher};
+use highwater_sqlite::capture::{UnfinishedCopy, has_copier, has_writer};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -41,13 +41,14 @@ pub(crate) trait Files {
     fn find_unfinished(&self, file: &Path, earlier: Option<UnfinishedCopy>) -> Option<UnfinishedCopy>;
     /// Whether a process is known to write the database as SQLite would not.
     fn has_copier(&self, file: &Path) -> bool;
+    fn has_writer(&self, file: &Path) -> bool;
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()>;
     /// The watched paths that have changed since the last call. `None` if any may have.
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>>;
     /// The files that were opened, as of that call. No later change to them is reported until they are watched again.
     fn take_opened(&mut self) -> BTreeSet<PathBuf>;
-    /// Whether a rename has led to this path, among the events of that call.
-    fn was_moved_in(&self, path: &Path) -> bool;
+    /// Among the events of that call.
+    fn last_change(&self, path: &Path) -> Option<LastChange>;
     /// Whether [`Self::changed`] is certain to find nothing.
     fn is_quiet(&self) -> bool;
 
@@ -113,6 +114,10 @@ impl Files for OsFiles {
         has_copier(file)
     }
 
+    fn has_writer(&self, file: &Path) -> bool {
+        has_writer(file)
+    }
+
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {
         self.0.as_mut().map_or(Ok(()), |watcher| watcher.watch(path, watch))
     }
@@ -125,8 +130,8 @@ impl Files for OsFiles {
         self.0.as_mut().map(Watcher::take_opened).unwrap_or_default()
     }
 
-    fn was_moved_in(&self, path: &Path) -> bool {
-        self.0.as_ref().is_some_and(|watcher| watcher.was_moved_in(path))
+    fn last_change(&self, path: &Path) -> Option<LastChange> {
+        self.0.as_ref()?.last_change(path)
     }
 
     fn is_quiet(&self) -> bool {

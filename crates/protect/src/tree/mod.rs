@@ -176,12 +176,8 @@ impl<F: Files> Tree<F> {
         if !self.is_in_place() {
             return Err(Error::DirectoryReplaced(self.root.clone()));
         }
-        let reported = self.files.changed()?;
-        let has_all_events = reported.is_some();
-        let mut changed = reported.unwrap_or_else(|| BTreeSet::from([self.root.clone()]));
+        let mut changed = self.files.changed()?.unwrap_or_else(|| BTreeSet::from([self.root.clone()]));
         changed.extend(self.downloads.open_files().cloned());
-        // The events of a revisited name went to earlier examinations.
-        let followed = if has_all_events { &changed - &self.revisited } else { BTreeSet::new() };
         changed.append(&mut self.revisited);
         // A journal shows that SQLite is using its database.
         let journaled = changed.iter().flat_map(|path| SQLITE_SUFFIXES.map(|suffix| without_suffix(path, suffix)));
@@ -219,7 +215,13 @@ impl<F: Files> Tree<F> {
         let may_be_renamed = changes.has_removal || self.has_just_removed;
         self.has_just_removed = changes.has_removal;
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
-        let examination = Examination { walked: &changed, followed: &followed, journaled: &journaled };
+        let is_member = |file: &Path| members.contains_key(file);
+        let examination = Examination {
+            walked: &changed,
+            journaled: &journaled,
+            is_member: &is_member,
+            has_catalog: self.has_catalog,
+        };
         self.downloads.hold_back(&mut self.files, &examination, &mut found);
         changes.created = self.account(&changed, found);
         Ok(changes)
@@ -236,6 +238,11 @@ impl<F: Files> Tree<F> {
             !self.is_alias(file) && classify::has_stream(&self.files, file) && classify::is_database(&self.files, file)
         };
         names.filter(is_moved).cloned()
+    }
+
+    /// Removes `file` from the databases if it is an unfinished download, and follows it like one of this run.
+    pub fn hold_back_at_start(&mut self, file: &Path, found: &mut Found) {
+        self.downloads.hold_back_at_start(&mut self.files, file, found);
     }
 
     /// Removes the files from the databases that are only stored.

@@ -75,16 +75,16 @@ fn responses_pass_during_a_download_which_is_stored_once_it_is_whole() {
 fn download_through_a_mapping_is_stored_although_it_causes_no_event() {
     let (place, gated, remote) = start("", "DELETE");
     let file = File::options().read(true).write(true).create_new(true).open(place.path(NEW)).unwrap();
+    file.set_len(remote.len() as u64).unwrap();
     // SAFETY: the mapping has the length of the file, which nothing else changes, and is never unmapped.
-    let mapped = unseen(&gated, || unsafe {
-        file.set_len(remote.len() as u64).unwrap();
+    let mapped = unsafe {
         let access = libc::PROT_READ | libc::PROT_WRITE;
         let start = libc::mmap(std::ptr::null_mut(), remote.len(), access, libc::MAP_SHARED, file.as_raw_fd(), 0);
         assert_ne!(start, libc::MAP_FAILED);
-        let mapped = std::slice::from_raw_parts_mut(start.cast::<u8>(), remote.len());
-        mapped[..CHUNK_BYTES].copy_from_slice(&remote[..CHUNK_BYTES]);
-        mapped
-    });
+        std::slice::from_raw_parts_mut(start.cast::<u8>(), remote.len())
+    };
+    confirm(&gated);
+    unseen(&gated, || mapped[..CHUNK_BYTES].copy_from_slice(&remote[..CHUNK_BYTES]));
     confirm(&gated);
     mapped.copy_from_slice(&remote);
     confirm(&gated);
@@ -112,6 +112,42 @@ fn download_in_place_of_a_database_holds_no_response_and_continues_its_stream() 
         confirm(&gated);
         assert_stored(&place, "URL/new.db", 2, &remote);
         assert_eq!(place.restored("URL/new.db --commit 1"), "1");
+    }
+}
+
+/// Regression: its first response was held, and a start restored the earlier database in its place or held them all.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn upload_in_several_requests_can_reuse_the_name_of_a_database_and_outlast_a_restart() {
+    type Removal = fn(&Place);
+    let delete: Removal = |place| fs::remove_file(place.path(NEW)).unwrap();
+    let rename: Removal = |place| fs::rename(place.path(NEW), place.path("data/first.db")).unwrap();
+    for (remove, is_same_request) in [(delete, true), (delete, false), (rename, true), (rename, false), (|_| {}, true)]
+    {
+        let (place, gated, remote) = start("", "DELETE");
+        create(&place, NEW, 1);
+        confirm(&gated);
+        if !is_same_request {
+            remove(&place);
+            confirm(&gated);
+        }
+        unseen(&gated, || {
+            if is_same_request {
+                stock_write(&place.path(NEW), &insert(2));
+                remove(&place);
+            }
+            write_chunk(&allocate(&place, NEW, &remote), &remote, 0);
+        });
+        confirm(&gated);
+        gated.capture.stop();
+        let gated = place.gated("URL data/");
+        for number in 1..remote.len().div_ceil(CHUNK_BYTES) {
+            confirm(&gated);
+            write_chunk(&File::options().write(true).open(place.path(NEW)).unwrap(), &remote, number);
+        }
+        confirm(&gated);
+        assert!(fs::read(place.path(NEW)).unwrap() == remote);
+        assert_eq!(place.restored("URL/new.db"), "7");
     }
 }
 

@@ -76,5 +76,5 @@ pub use start::Started;
 pub use start::stream::holds_database;
 pub use status::status;
 pub use stream_end::StreamEnd;
-pub use unfinished::{UnfinishedCopy, has_copier};
+pub use unfinished::{UnfinishedCopy, has_copier, has_writer};
 pub use writer::{Findings, RollbackRecord, WriterRecord, WriterStream};

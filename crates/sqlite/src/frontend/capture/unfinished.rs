@@ -9,19 +9,18 @@ use crate::formats::record::is_zero;
 use crate::formats::reserved::is_encrypted;
 use crate::formats::types::PageNumber;
 use crate::local::bind::existing::read_shape;
+use highwater_disk::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 /// The logs of a connection, and the lock of one without POSIX locks.
 const SIGNS_OF_USE: [&str; 3] = ["-wal", "-journal", ".lock"];
+const SECTOR_BYTES: usize = 512;
 
 /// A database with zeros in place of a page that it needs. Its copy is under way, or was abandoned.
 #[derive(Debug, Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct UnfinishedCopy {
-    /// A process may have it open for writing, and so may write it through a mapping, which causes no event.
-    pub may_have_writer: bool,
     blank_page: Option<PageNumber>,
 }
 
@@ -31,16 +30,20 @@ impl UnfinishedCopy {
     #[must_use]
     pub fn find(file: &Path, earlier: Option<Self>) -> Option<Self> {
         let open = LockFile::open_to_read(file).ok()?;
-        // Before the read, which then has every write of a process that has closed the file.
-        let may_have_writer = open.is_open_for_writing() != Some(false);
         if is_in_use(file, &open) {
             return None;
         }
         let unwritten = find_unwritten(&open, earlier.and_then(|earlier| earlier.blank_page)).ok()??;
         let blank_page = if let Unwritten::Page(number) = unwritten { Some(number) } else { None };
         // A transaction that has begun meanwhile can make a file look like anything.
-        (!is_in_use(file, &open)).then_some(Self { may_have_writer, blank_page })
+        (!is_in_use(file, &open)).then_some(Self { blank_page })
     }
+}
+
+/// Whether a descriptor or a mapping that can write the file is known to be open.
+#[must_use]
+pub fn has_writer(file: &Path) -> bool {
+    LockFile::open_to_read(file).is_ok_and(|open| open.is_open_for_writing() == Some(true))
 }
 
 /// Whether a process is known to write the database as SQLite would not. This is slow while any process can write it.
@@ -52,6 +55,13 @@ pub fn has_copier(file: &Path) -> bool {
         && !is_in_use(file, &open)
         && open.0.read_exact_at(&mut header, 0).is_ok()
         && processes::has_copier(file, writer_version(&header))
+}
+
+/// Whether the file ends with a sector of zeros, as it does from its allocation until a copy in sequence is complete.
+pub(super) fn has_blank_end(file: &dyn File) -> io::Result<bool> {
+    let mut end = [0; SECTOR_BYTES];
+    file.read_exact_at(&mut end, file.length()?.saturating_sub(SECTOR_BYTES as u64))?;
+    Ok(is_zero(&end))
 }
 
 fn is_in_use(file: &Path, open: &LockFile) -> bool {

@@ -85,7 +85,7 @@ pub(crate) struct Reader {
     pub(super) shrunk_from: Option<u32>,
     /// No journal has ended since the last write, which may therefore be of a transaction without one.
     pub(super) has_unjournaled_write: bool,
-    pub stray_writer: StrayWriter,
+    pub(super) stray_writer: StrayWriter,
     /// A `.lock` that its holder does not release between its transactions.
     pub(super) kept_dot_lock: Option<Identity>,
     /// The first state was read under a lock that may have been a transaction's.

@@ -8,8 +8,8 @@ use crate::frontend::capture::decide::machine::{Obstacle, Outcome};
 use crate::frontend::capture::decide::stray::{self, Verdict};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
-use crate::frontend::capture::source::{Ending, Source, Stray, StrayWriter};
-use crate::frontend::capture::unfinished::{UnfinishedCopy, has_copier};
+use crate::frontend::capture::source::{Ending, Source, Stray};
+use crate::frontend::capture::unfinished::{UnfinishedCopy, has_blank_end, has_copier};
 use crate::sys::guard::lock;
 use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
@@ -73,11 +73,10 @@ impl Worker {
     /// Whether a copy has truncated the file unseen, and has given it a length and a header again.
     fn is_being_filled(&self, source: &Source) -> bool {
         let file = &self.context.source.database;
-        let may_be_copy = matches!(source.reader().stray_writer, StrayWriter::Unexamined | StrayWriter::Copying);
         // The last test shows that the name still holds this capture's file.
         self.context.root().is_some()
-            && may_be_copy
-            && has_copier(file)
+            && source.may_be_copied_over()
+            && (has_blank_end(&*source.database).unwrap_or(false) || has_copier(file))
             && UnfinishedCopy::find(file, None).is_some()
             && source.ending().is_none()
     }

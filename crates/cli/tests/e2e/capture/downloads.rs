@@ -56,7 +56,7 @@ fn responses_pass_during_a_download_which_is_stored_once_it_is_whole() {
     for (reopens, order) in [(false, [0, 1, 2, 3, 4, 5]), (true, [0, 1, 2, 3, 4, 5]), (true, [0, 5, 3, 1, 4, 2])] {
         let (place, gated, remote) = start("", if reopens { "WAL" } else { "DELETE" });
         assert_eq!(remote.len().div_ceil(CHUNK_BYTES), order.len());
-        let kept = Some(allocate(&place, NEW, &remote)).filter(|_| !reopens);
+        let kept = (!reopens).then_some(allocate(&place, NEW, &remote));
         for number in order {
             place.run("db status data/ --check").ok();
             assert!(!place.path("data/new.db-capture").exists());

@@ -22,7 +22,7 @@ pub(crate) enum Unwritten {
 pub(crate) fn find(page_size: u32, pages: PageNumber, read: ReadPage<'_>) -> io::Result<Option<Unwritten>> {
     // As they were read, because the writer may fill a page right afterwards.
     let mut is_blank = vec![false; pages as usize + 1];
-    let mut has_blank_end = is_blank.clone();
+    let mut has_blank_end = vec![false; pages as usize + 1];
     let checked = check_references(page_size, pages, &mut |number, page| {
         read(number, page)?;
         let (start, end) = (&page[..ZERO_BYTES_MIN], &page[page.len() - ZERO_BYTES_MIN..]);

@@ -222,7 +222,6 @@ struct Coverage {
     transactions: u32,
     /// Comparisons that read only named pages.
     partial_comparisons: u32,
-    passed_transactions: u32,
     leases: u32,
     created_logs: u32,
     kills: u32,
@@ -238,7 +237,6 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
         let run = simulate(seed, modes);
         coverage.transactions += run.transactions;
         coverage.partial_comparisons += run.comparisons - run.scans;
-        coverage.passed_transactions += run.passed_transactions;
         coverage.leases += run.kernel.world().leases;
         coverage.created_logs += run.kernel.world().created_logs;
         coverage.kills += run.kernel.world().program.kills;
@@ -271,7 +269,9 @@ fn mixed_journal_modes_are_compared_in_any_interleaving() {
 
 #[test]
 fn running_transactions_without_a_journal_pass_no_commit_in_any_interleaving() {
-    assert!(simulate_all(&[Mode::Memory, Mode::Exclusive, Mode::Delete]).passed_transactions > 20);
+    // Other modes would make such transactions rare. Their mixes have the kills.
+    let passed: u32 = (0..200 * seed_factor()).map(|seed| simulate(seed, &[Mode::Memory]).passed_transactions).sum();
+    assert!(passed > 20, "{passed}");
 }
 
 #[test]

@@ -317,6 +317,23 @@ fn transaction_that_outlasts_the_deletion_of_its_database_is_stored() {
     }
 }
 
+/// Regression: its lock hid that nothing was committed, so abandoning an import stopped the program.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_can_be_deleted_during_a_transaction_that_has_written_it() {
+    for mode in ["DELETE", "MEMORY"] {
+        let (place, mut gated, open) = with_open_tenant("", mode);
+        open.execute_batch("PRAGMA cache_size = 2; BEGIN; CREATE TABLE large AS SELECT randomblob(200000)").unwrap();
+        delete_files(&place, &[""]);
+        gated.capture.wait_for(WARNING);
+        confirm(&gated);
+        drop(open);
+        confirm(&gated);
+        gated.capture.stop();
+        assert_eq!(place.restored("URL/tenant/a.db"), "1,2", "{mode}");
+    }
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn wal_that_another_database_has_used_is_not_read_for_the_deleted_one() {

@@ -14,6 +14,8 @@ pub(crate) enum Mark {
     /// That of this wal-index.
     Commits(Arc<dyn Handle>, u32),
     ChangeCounter(u32),
+    /// The same, read while no connection had the exclusive lock. The next commit raises it under any lock.
+    UnlockedCounter(u32),
     /// The same with the file's time. If that stays the same, even a writer with exclusive locking has not committed.
     Unwritten(u32, Version),
     /// The writer keeps its count in its own memory.
@@ -66,9 +68,9 @@ impl Mark {
             Self::Unwritten(_, version) if lock == Access::Exclusive => {
                 Ok(database.version()? == *version && !is_in_wal_mode(&read_header(database)?))
             }
-            _ if lock == Access::Exclusive => Ok(false),
+            Self::Commits(..) | Self::ChangeCounter(_) if lock == Access::Exclusive => Ok(false),
             Self::Commits(shm, commits) => Ok(Index::read(&**shm)?.commits == *commits),
-            Self::ChangeCounter(counter) | Self::Unwritten(counter, _) => {
+            Self::ChangeCounter(counter) | Self::UnlockedCounter(counter) | Self::Unwritten(counter, _) => {
                 let header = read_header(database)?;
                 let has_new_wal = is_in_wal_mode(&header) && lock != Access::Unlocked;
                 Ok(!has_new_wal && change_counter(&header) == *counter)

@@ -9,7 +9,7 @@ use super::journal::Journal;
 use super::mark::Mark;
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
 use super::wal::{Orphan, Pass, Wal};
-use crate::formats::first_page::{HEADER_BYTES, has_auto_vacuum};
+use crate::formats::first_page::{HEADER_BYTES, change_counter, has_auto_vacuum};
 use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::frontend::capture::platform::{Event, Files, Handle, Logs, Part};
 use std::io;
@@ -406,7 +406,11 @@ impl Reader {
 
     /// The count after the commits that have been read.
     pub fn mark(&self) -> Mark {
-        Mark::of_read(self.wals().next(), self.logged_counter)
+        let unlocked = self.unlocked_header.filter(|_| self.unlogged.is_empty()).map(|header| change_counter(&header));
+        match Mark::of_read(self.wals().next(), self.logged_counter) {
+            Mark::ChangeCounter(counter) if unlocked == Some(counter) => Mark::UnlockedCounter(counter),
+            other => other,
+        }
     }
 
     /// Gives a write to the database file to the log that covers it. Returns `false` if there is none.

@@ -57,6 +57,8 @@ pub(crate) struct Changes {
     pub created: BTreeSet<PathBuf>,
     /// A member may be gone.
     pub has_removal: bool,
+    /// Only the events that have come since can confirm a finding.
+    pub is_provisional: bool,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -174,8 +176,8 @@ pub(crate) struct Machine<H> {
     /// How many databases the program has created or renamed, and how many of them a response has confirmed.
     created: u64,
     confirmed: u64,
-    /// A member was removed since the last examination.
-    has_removed: bool,
+    /// A member was removed since the last examination, or that was provisional.
+    must_examine_again: bool,
     /// The databases of the last examination that have not joined, and why.
     postponed: BTreeMap<PathBuf, Error>,
     check_turn: usize,
@@ -199,7 +201,7 @@ impl<H: Clone> Machine<H> {
             joined: 0,
             created: 0,
             confirmed: 0,
-            has_removed: false,
+            must_examine_again: false,
             postponed: BTreeMap::new(),
             check_turn: 0,
             rechecked_at_ms: 0,
@@ -284,7 +286,7 @@ impl<H: Clone> Machine<H> {
                 Vec::new()
             }
             Input::Vanished => {
-                self.has_removed = true;
+                self.must_examine_again = true;
                 Vec::new()
             }
             Input::Postponed(file, error) => {
@@ -326,6 +328,7 @@ impl<H: Clone> Machine<H> {
 
     fn apply(&mut self, purpose: Purpose, changes: Changes) -> Vec<Output<H>> {
         self.postponed.clear();
+        self.must_examine_again |= changes.is_provisional;
         let mut outputs = Vec::from_iter(self.conclude());
         for file in changes.touched {
             outputs.extend(self.wake(file));
@@ -360,8 +363,8 @@ impl<H: Clone> Machine<H> {
     /// Continues after the members have been brought up to date.
     fn settle(&mut self, now_ms: u64, purpose: Purpose) -> Vec<Output<H>> {
         // The member may have been renamed after the examination, and its commits are then under the new name.
-        if self.has_removed {
-            self.has_removed = false;
+        if self.must_examine_again {
+            self.must_examine_again = false;
             return self.examine(now_ms, purpose);
         }
         match purpose {
@@ -437,7 +440,7 @@ impl<H: Clone> Machine<H> {
         assert!(was_awake, "a deletion wakes its member");
         self.left.extend(self.members.remove(file).map(|member| Member { has_left: true, ..member }));
         self.stopped.remove(file);
-        self.has_removed = true;
+        self.must_examine_again = true;
         Vec::new()
     }
 

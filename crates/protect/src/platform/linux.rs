@@ -1,7 +1,7 @@
 //! The calls for Linux.
 
 use super::mount_table::MountTable;
-use super::{LastChange, Use, Watch, Writing};
+use super::{Change, Use, Watch, Writing};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::fs::inotify::{self, CreateFlags, ReadFlags, WatchFlags};
 use rustix::io::Errno;
@@ -157,8 +157,8 @@ pub(crate) struct Watcher {
     awaited: HashMap<i32, BTreeSet<PathBuf>>,
     /// Those of them whose report was an open.
     opened: BTreeSet<PathBuf>,
-    /// Of the events that were read last.
-    last_changes: HashMap<PathBuf, LastChange>,
+    /// The events that were read last, in order.
+    changes: Vec<(PathBuf, Change)>,
     mounts: MountTable,
 }
 
@@ -173,7 +173,7 @@ impl Watcher {
             directories: HashMap::new(),
             awaited: HashMap::new(),
             opened: BTreeSet::new(),
-            last_changes: HashMap::new(),
+            changes: Vec::new(),
             mounts: MountTable::open(),
         })
     }
@@ -223,8 +223,8 @@ impl Watcher {
         std::mem::take(&mut self.opened)
     }
 
-    pub(crate) fn last_change(&self, path: &Path) -> Option<LastChange> {
-        self.last_changes.get(path).copied()
+    pub(crate) fn take_changes(&mut self) -> Vec<(PathBuf, Change)> {
+        std::mem::take(&mut self.changes)
     }
 
     /// For a watcher that has only [`Watch::Uses`]. Equal uses in a row count once, and an overflow loses some.
@@ -265,8 +265,7 @@ impl Watcher {
         let mut changed = BTreeSet::new();
         let mut has_overflowed = false;
         let mut last_move = None;
-        let mut order = 0;
-        self.last_changes.clear();
+        self.changes.clear();
         loop {
             let event = match reader.next() {
                 Err(Errno::AGAIN) => return Ok((!has_overflowed).then_some(changed)),
@@ -291,11 +290,12 @@ impl Watcher {
                 } else if let Some((_, old)) = last_move.take_if(|(cookie, _)| *cookie == event.cookie()) {
                     on_move(&old, &path);
                 }
-                if !event.events().contains(ReadFlags::CLOSE_WRITE) {
-                    order += 1;
-                    let is_write = event.events().contains(ReadFlags::MODIFY);
-                    self.last_changes.insert(path.clone(), LastChange { order, is_write });
-                }
+                let change = match event.events() {
+                    ReadFlags::MODIFY => Change::Write,
+                    ReadFlags::CLOSE_WRITE => Change::Close,
+                    _ => Change::Entry,
+                };
+                self.changes.push((path.clone(), change));
                 changed.insert(path);
             }
         }

@@ -49,10 +49,12 @@ pub(crate) enum Writing {
     Ended,
 }
 
-/// The last write to a path, or change of what it names, among the events of one read.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct LastChange {
-    /// Higher for a later event.
-    pub order: usize,
-    pub is_write: bool,
+/// What an event says of its path.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Change {
+    /// It was created, deleted or renamed.
+    Entry,
+    Write,
+    /// A descriptor that could write was closed.
+    Close,
 }

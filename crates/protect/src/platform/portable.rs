@@ -1,6 +1,6 @@
 //! The calls for macOS. They use only POSIX, so the feature `portable` can run them on Linux.
 
-use super::{LastChange, Use, Watch, Writing};
+use super::{Change, Use, Watch, Writing};
 use rustix::process::{self, Pid, Signal};
 use std::collections::BTreeSet;
 use std::ffi::c_int;
@@ -108,8 +108,8 @@ impl Watcher {
         BTreeSet::new()
     }
 
-    pub(crate) fn last_change(&self, _path: &Path) -> Option<LastChange> {
-        None
+    pub(crate) fn take_changes(&mut self) -> Vec<(PathBuf, Change)> {
+        Vec::new()
     }
 
     pub(crate) fn read_uses(&mut self, _on_use: impl FnMut(PathBuf, Use)) {}

@@ -1,6 +1,6 @@
 //! A file system in memory, which reports changes as inotify does.
 
-use crate::platform::{LastChange, Watch};
+use crate::platform::{Change, Watch};
 use crate::tree::files::{Files, Head, Kind};
 use highwater_sqlite::capture::UnfinishedCopy;
 use std::cell::RefCell;
@@ -41,10 +41,7 @@ pub(super) struct Disk {
     watches: BTreeMap<PathBuf, Watch>,
     events: BTreeSet<PathBuf>,
     opened: BTreeSet<PathBuf>,
-    /// Of the unread events, and of those that were read last.
-    last_changes: BTreeMap<PathBuf, LastChange>,
-    read_changes: BTreeMap<PathBuf, LastChange>,
-    notifications: usize,
+    changes: Vec<(PathBuf, Change)>,
     pub has_overflowed: bool,
     /// Only paths that have a watch can be watched again.
     pub lacks_watches: bool,
@@ -99,9 +96,8 @@ impl Disk {
         if is_awaited || folder.is_some_and(|watch| !is_write || *watch == Watch::EntriesAndWrites) {
             self.events.insert(path.to_owned());
         }
-        self.notifications += 1;
         if folder == Some(&Watch::EntriesAndWrites) {
-            self.last_changes.insert(path.to_owned(), LastChange { order: self.notifications, is_write });
+            self.changes.push((path.to_owned(), if is_write { Change::Write } else { Change::Entry }));
         }
     }
 }
@@ -198,7 +194,6 @@ impl Files for SharedDisk {
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>> {
         let mut disk = self.disk.borrow_mut();
         let events = std::mem::take(&mut disk.events);
-        disk.read_changes = std::mem::take(&mut disk.last_changes);
         let has_overflowed = std::mem::take(&mut disk.has_overflowed);
         Ok((!has_overflowed).then_some(events))
     }
@@ -207,8 +202,8 @@ impl Files for SharedDisk {
         std::mem::take(&mut self.disk.borrow_mut().opened)
     }
 
-    fn last_change(&self, path: &Path) -> Option<LastChange> {
-        self.disk.borrow().read_changes.get(path).copied()
+    fn take_changes(&mut self) -> Vec<(PathBuf, Change)> {
+        std::mem::take(&mut self.disk.borrow_mut().changes)
     }
 
     fn is_quiet(&self) -> bool {

@@ -1,12 +1,13 @@
 //! Keeps a database from being captured while the program is still copying it into a file of its final size.
 //!
 //! Such a file has no commit to protect, so it holds no response and gets no restore point. But SQLite can commit to the
-//! part that has arrived. So it is held back only on evidence that SQLite was not the last to write it.
+//! part that has arrived. So it is held back only on evidence that SQLite has not written it.
 
-use super::classify::{HEADER_BYTES, SQLITE_SUFFIXES, Uncovered, with_suffix};
+use super::classify::{HEADER_BYTES, SQLITE_SUFFIXES, Uncovered, without_suffix};
 use super::files::Files;
 use super::walk::Found;
-use crate::platform::Watch;
+use super::writers::History;
+use crate::platform::{Change, Watch};
 use highwater_sqlite::capture::UnfinishedCopy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -33,57 +34,69 @@ struct Download {
     header: Option<Vec<u8>>,
     copy: Option<UnfinishedCopy>,
     has_writer: bool,
+    /// A commit may have come between the last events that were read and the read of the header.
+    is_provisional: bool,
 }
 
 #[derive(Default)]
 pub(super) struct Downloads {
     held_back: BTreeMap<PathBuf, Download>,
-    /// The names whose last event was a write. A transaction ends with an event of its log instead. Members stay in
-    /// here, because the file that takes one's name is first examined after its events.
-    written_last: BTreeSet<PathBuf>,
+    /// Members keep theirs, because the file that takes one's name is first examined after its events.
+    histories: BTreeMap<PathBuf, History>,
 }
 
 impl Downloads {
-    /// Those that can be finished through a mapping, which causes no event. Each examination includes them.
-    pub fn open_files(&self) -> impl Iterator<Item = &PathBuf> {
-        self.held_back.iter().filter(|(_, download)| download.has_writer).map(|(file, _)| file)
+    /// Each examination includes them. An open one can be finished through a mapping, which causes no event.
+    pub fn unsettled(&self) -> impl Iterator<Item = &PathBuf> {
+        self.held_back.iter().filter(|(_, it)| it.has_writer || it.is_provisional).map(|(file, _)| file)
+    }
+
+    /// Whether the next examination should follow at once, before a second chunk looks like a second writer.
+    pub fn has_provisional(&self) -> bool {
+        self.held_back.values().any(|download| download.is_provisional)
     }
 
     /// Moves the unfinished ones among the databases that were found to the uncovered paths.
     pub fn hold_back(&mut self, files: &mut impl Files, examination: &Examination<'_>, found: &mut Found) {
-        self.note_writes(files, examination);
+        let changes = files.take_changes();
+        self.note_changes(&changes, examination);
+        // Another file has that name now.
+        for (path, _) in changes.iter().filter(|(_, change)| *change == Change::Entry) {
+            self.held_back.remove(path);
+        }
         let was_walked = |file: &PathBuf, _: &mut Download| file.ancestors().any(|it| examination.walked.contains(it));
         let earlier = BTreeMap::from_iter(self.held_back.extract_if(.., was_walked));
         for (file, _) in found.uncovered.iter().filter(|(_, reason)| **reason == Uncovered::Incomplete) {
             if !examination.has_catalog && header(files, file).is_none() && files.has_writer(file) {
-                self.held_back.insert(file.clone(), Download { header: None, copy: None, has_writer: true });
+                let blank = Download { header: None, copy: None, has_writer: true, is_provisional: false };
+                self.held_back.insert(file.clone(), blank);
             }
         }
         for file in found.databases.clone() {
             let header = header(files, &file);
-            let same = earlier.get(&file).filter(|earlier| earlier.header.is_none() || earlier.header == header);
-            let has_journal = examination.journaled.contains(&file);
-            let is_unused = match same {
-                Some(_) if has_journal => false,
-                Some(_) => {
-                    // A renamed file may have had a journal under its old name.
-                    let is_same_file = files.last_change(&file).is_none_or(|change| change.is_write);
-                    (is_same_file && !examination.may_lack_events(&file)) || files.has_copier(&file)
-                }
-                // The write that has changed its header may have been a commit without a journal.
-                None if earlier.contains_key(&file) => files.has_copier(&file),
-                None => self.written_last.contains(&file) || files.has_copier(&file),
+            let earlier = earlier.get(&file);
+            let known = earlier.filter(|earlier| earlier.header.is_some());
+            let has_commit = known.is_some_and(|known| known.header != header || examination.journaled.contains(&file));
+            let is_unused = match self.histories.get(&file) {
+                _ if has_commit => false,
+                _ if examination.may_lack_events(&file) => files.has_copier(&file),
+                _ if known.is_some_and(|known| !known.is_provisional) => true,
+                Some(history) => history.has_one_writer(),
+                // No event has followed the last examination. A member that has just left has had none.
+                None => earlier.is_some() || files.has_copier(&file),
             };
             if is_unused {
-                self.hold_if_unfinished(files, &file, header, same.and_then(|same| same.copy), found);
+                self.hold_if_unfinished(files, &file, header, known.and_then(|known| known.copy), found);
             }
         }
-        self.written_last.retain(|file| (examination.is_member)(file));
+        let is_provisional = |file: &Path| self.held_back.get(file).is_some_and(|it| it.is_provisional);
+        self.histories.retain(|file, _| (examination.is_member)(file) || is_provisional(file));
     }
 
     /// The same for one file, whatever has happened to it before.
     pub fn hold_back_at_start(&mut self, files: &mut impl Files, file: &Path, found: &mut Found) {
         self.hold_if_unfinished(files, file, header(files, file), None, found);
+        self.held_back.values_mut().for_each(|download| download.is_provisional = false);
     }
 
     fn hold_if_unfinished(
@@ -102,24 +115,28 @@ impl Downloads {
         }
         found.databases.remove(file);
         found.uncovered.insert(file.to_owned(), Uncovered::Incomplete);
-        let download = Download { header, copy: Some(copy), has_writer: files.has_writer(file) };
+        let download = Download {
+            header,
+            copy: Some(copy),
+            has_writer: files.has_writer(file),
+            is_provisional: earlier.is_none(),
+        };
         self.held_back.insert(file.to_owned(), download);
     }
 
-    fn note_writes(&mut self, files: &impl Files, examination: &Examination<'_>) {
-        for file in examination.walked {
-            let of_logs = || SQLITE_SUFFIXES.iter().filter_map(|it| files.last_change(&with_suffix(file, it)));
-            let is_written_last = match files.last_change(file) {
-                Some(own) => own.is_write && of_logs().all(|of_log| of_log.order < own.order),
-                None => self.written_last.contains(file) && !examination.journaled.contains(file),
-            };
-            if is_written_last {
-                self.written_last.insert(file.clone());
-            } else {
-                self.written_last.remove(file);
+    fn note_changes(&mut self, changes: &[(PathBuf, Change)], examination: &Examination<'_>) {
+        for (path, change) in changes {
+            let new = |file: &PathBuf| History::new((examination.is_member)(file));
+            // The close of a file that was only read, or whose writes are already examined, shows nothing.
+            if *change != Change::Close || self.histories.contains_key(path) {
+                self.histories.entry(path.clone()).or_insert_with_key(new).note(*change);
+            }
+            let database = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
+            if let Some(file) = database.filter(|_| *change != Change::Close) {
+                self.histories.entry(file).or_insert_with_key(new).note_log();
             }
         }
-        self.written_last.retain(|file| !examination.may_lack_events(file));
+        self.histories.retain(|file, _| !examination.may_lack_events(file));
     }
 }
 

@@ -1,6 +1,6 @@
 //! The file system as the walker sees it. The simulation has one in memory.
 
-use crate::platform::{LastChange, Watch, Watcher};
+use crate::platform::{Change, Watch, Watcher};
 use highwater_sqlite::capture::{UnfinishedCopy, has_copier, has_writer};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
@@ -47,8 +47,8 @@ pub(crate) trait Files {
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>>;
     /// The files that were opened, as of that call. No later change to them is reported until they are watched again.
     fn take_opened(&mut self) -> BTreeSet<PathBuf>;
-    /// Among the events of that call.
-    fn last_change(&self, path: &Path) -> Option<LastChange>;
+    /// The events of that call that folders have reported, in order.
+    fn take_changes(&mut self) -> Vec<(PathBuf, Change)>;
     /// Whether [`Self::changed`] is certain to find nothing.
     fn is_quiet(&self) -> bool;
 
@@ -130,8 +130,8 @@ impl Files for OsFiles {
         self.0.as_mut().map(Watcher::take_opened).unwrap_or_default()
     }
 
-    fn last_change(&self, path: &Path) -> Option<LastChange> {
-        self.0.as_ref()?.last_change(path)
+    fn take_changes(&mut self) -> Vec<(PathBuf, Change)> {
+        self.0.as_mut().map(Watcher::take_changes).unwrap_or_default()
     }
 
     fn is_quiet(&self) -> bool {

@@ -9,6 +9,7 @@ pub(crate) mod glob;
 pub(crate) mod readings;
 mod stored;
 pub(crate) mod walk;
+mod writers;
 
 pub use classify::Uncovered;
 
@@ -161,7 +162,7 @@ impl<F: Files> Tree<F> {
     /// Whether [`Self::changes`] is certain to find nothing.
     pub fn is_unchanged(&self) -> bool {
         self.revisited.is_empty()
-            && self.downloads.open_files().next().is_none()
+            && self.downloads.unsettled().next().is_none()
             && self.is_in_place()
             && self.files.is_quiet()
     }
@@ -177,7 +178,7 @@ impl<F: Files> Tree<F> {
             return Err(Error::DirectoryReplaced(self.root.clone()));
         }
         let mut changed = self.files.changed()?.unwrap_or_else(|| BTreeSet::from([self.root.clone()]));
-        changed.extend(self.downloads.open_files().cloned());
+        changed.extend(self.downloads.unsettled().cloned());
         changed.append(&mut self.revisited);
         // A journal shows that SQLite is using its database.
         let journaled = changed.iter().flat_map(|path| SQLITE_SUFFIXES.map(|suffix| without_suffix(path, suffix)));
@@ -223,6 +224,7 @@ impl<F: Files> Tree<F> {
             has_catalog: self.has_catalog,
         };
         self.downloads.hold_back(&mut self.files, &examination, &mut found);
+        changes.is_provisional = self.downloads.has_provisional();
         changes.created = self.account(&changed, found);
         Ok(changes)
     }

@@ -57,6 +57,7 @@ fn responses_pass_during_a_download_which_is_stored_once_it_is_whole() {
         let (place, gated, remote) = start("", if reopens { "WAL" } else { "DELETE" });
         assert_eq!(remote.len().div_ceil(CHUNK_BYTES), order.len());
         let kept = (!reopens).then_some(allocate(&place, NEW, &remote));
+        confirm(&gated);
         for number in order {
             place.run("db status data/ --check").ok();
             assert!(!place.path("data/new.db-capture").exists());
@@ -139,7 +140,11 @@ fn upload_in_several_requests_can_reuse_the_name_of_a_database_and_outlast_a_res
             write_chunk(&allocate(&place, NEW, &remote), &remote, 0);
         });
         confirm(&gated);
-        gated.capture.stop();
+        if is_same_request {
+            drop(gated);
+        } else {
+            gated.capture.stop();
+        }
         let gated = place.gated("URL data/");
         for number in 1..remote.len().div_ceil(CHUNK_BYTES) {
             confirm(&gated);
@@ -159,6 +164,7 @@ fn abandoned_download_is_stored_only_once_it_has_a_commit() {
         (NEW, "WAL", "", true),
         (NEW, "DELETE", "PRAGMA journal_mode = MEMORY;", true),
         (NEW, "WAL", "", false),
+        (NEW, "DELETE", "PRAGMA journal_mode = MEMORY;", false),
         ("data/tenant/new.db", "DELETE", "", false),
     ];
     for (name, mode, pragma, is_seen_first) in cases {
@@ -182,6 +188,38 @@ fn abandoned_download_is_stored_only_once_it_has_a_commit() {
         confirm(&gated);
         assert_eq!(place.restored(&name.replace("data", "URL")), "7,8", "{name} {mode}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn commit_to_a_download_is_stored_although_its_writer_has_it_open() {
+    for is_seen_first in [true, false] {
+        let (place, gated, remote) = start("", "DELETE");
+        let begin = || {
+            let file = allocate(&place, NEW, &remote);
+            write_chunk(&file, &remote, 0);
+            file
+        };
+        let early = is_seen_first.then(begin);
+        confirm(&gated);
+        let _file = unseen(&gated, || {
+            let file = early.unwrap_or_else(begin);
+            stock_write(&place.path(NEW), &insert(8));
+            file
+        });
+        confirm(&gated);
+        assert_eq!(place.restored("URL/new.db"), "7,8");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn copy_with_one_page_of_zeros_is_stored_like_any_damaged_database() {
+    let (place, gated, mut remote) = start("", "DELETE");
+    remote[200 << 10..][..4 << 10].fill(0);
+    fs::write(place.path(NEW), &remote).unwrap();
+    confirm(&gated);
+    assert_stored(&place, "URL/new.db", 1, &remote);
 }
 
 #[test]

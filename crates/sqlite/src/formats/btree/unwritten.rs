@@ -15,7 +15,7 @@ const ZERO_BYTES_MIN: usize = 8;
 pub(crate) enum Unwritten {
     /// The database stays broken for as long as this page has only zeros.
     Page(PageNumber),
-    PartOfPage,
+    PartOfPage(PageNumber),
 }
 
 /// `None` if the database is intact, or if zeros do not explain its first defect.
@@ -34,6 +34,6 @@ pub(crate) fn find(page_size: u32, pages: PageNumber, read: ReadPage<'_>) -> io:
         Err(CheckError::Io(error)) => Err(error),
         Ok(_) | Err(CheckError::Broken(_, INDEX_SIZE_DEFECT)) => Ok(None),
         Err(CheckError::Broken(page, _)) if is_blank[page as usize] => Ok(Some(Unwritten::Page(page))),
-        Err(CheckError::Broken(page, _)) => Ok(has_blank_end[page as usize].then_some(Unwritten::PartOfPage)),
+        Err(CheckError::Broken(page, _)) => Ok(has_blank_end[page as usize].then_some(Unwritten::PartOfPage(page))),
     }
 }

@@ -17,6 +17,8 @@ use std::path::Path;
 /// The logs of a connection, and the lock of one without POSIX locks.
 const SIGNS_OF_USE: [&str; 3] = ["-wal", "-journal", ".lock"];
 const SECTOR_BYTES: usize = 512;
+/// Zeros that reach neither this far from the page nor to the end of the file are damage, and not a copy's next chunk.
+const GAP_BYTES_MIN: u64 = 32 << 10;
 
 /// A database with zeros in place of a page that it needs. Its copy is under way, or was abandoned.
 #[derive(Debug, Clone, Copy, Default)]
@@ -83,5 +85,17 @@ fn find_unwritten(LockFile(file): &LockFile, blank_page: Option<PageNumber>) -> 
             return Ok(Some(Unwritten::Page(number)));
         }
     }
-    unwritten::find(shape.page_size, shape.pages, &mut read)
+    let Some(found) = unwritten::find(shape.page_size, shape.pages, &mut read)? else { return Ok(None) };
+    let (Unwritten::Page(number) | Unwritten::PartOfPage(number)) = found;
+    let (start, end) =
+        (u64::from(number - 1) * u64::from(shape.page_size), u64::from(number) * u64::from(shape.page_size));
+    let last_sector = u64::from(shape.pages) * u64::from(shape.page_size) - SECTOR_BYTES as u64;
+    for offset in [start.saturating_sub(GAP_BYTES_MIN), (end + GAP_BYTES_MIN).min(last_sector)] {
+        let mut sector = [0; SECTOR_BYTES];
+        file.read_exact_at(&mut sector, offset)?;
+        if is_zero(&sector) {
+            return Ok(Some(found));
+        }
+    }
+    Ok(None)
 }

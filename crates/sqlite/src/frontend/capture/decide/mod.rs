@@ -4,5 +4,4 @@ pub mod evidence;
 pub mod hold;
 pub mod locks;
 pub mod machine;
-pub(super) mod pace;
 pub(super) mod stray;

@@ -1,9 +1,9 @@
 //! The thread that keeps up with the program's logs. It writes nothing, so that neither a slow disk nor the network
 //! makes it miss frames.
 
+use super::pace::Pace;
 use super::queue::{Queue, Shared};
 use crate::frontend::capture::decide::locks::{Lock, Locks, Observation};
-use crate::frontend::capture::decide::pace::Pace;
 use crate::frontend::capture::source::{Depth, Index, Slots, Source};
 use crate::sys::guard::lock;
 use crate::sys::spawn::spawn;

@@ -8,6 +8,7 @@ mod leaving;
 pub(super) mod lingering;
 pub(super) mod monitor;
 pub(super) mod open_gate;
+mod pace;
 pub(super) mod queue;
 pub(super) mod removal;
 pub(super) mod sleep;

@@ -3,29 +3,9 @@
 use super::mark::Mark;
 use super::reader::{Last, Reader};
 use super::state::{Changes, Ending};
+use super::successor::Successor;
 use crate::frontend::capture::platform::{Event, Part};
 use std::io;
-
-/// Where a file that has taken the database's name has come from.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Successor {
-    Empty,
-    /// It was moved or copied there, as a backup is.
-    Supplied,
-    /// SQLite has created it, as it does unasked if a database is missing.
-    Initialized,
-}
-
-impl Successor {
-    pub(super) fn after(self, event: &Event) -> Self {
-        match (self, event) {
-            (Self::Empty, Event::MovedIn | Event::Written(Part::Database)) => Self::Supplied,
-            // Lost events may have shown a log.
-            (Self::Empty, Event::Created(Part::Wal | Part::Journal) | Event::Found(_)) => Self::Initialized,
-            _ => self,
-        }
-    }
-}
 
 impl Reader {
     /// A careful restore deletes the `-wal` of a closed database, and then replaces the file.

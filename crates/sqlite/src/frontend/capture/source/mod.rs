@@ -16,6 +16,7 @@ mod pause;
 mod reader;
 mod slots;
 mod state;
+mod successor;
 #[cfg(test)]
 mod tests;
 mod unjournaled;
@@ -23,7 +24,6 @@ mod view;
 mod wal;
 
 pub(super) use comparison::{Snapshot, Target};
-pub(super) use ending::Successor;
 pub(super) use frames::Span;
 pub use frames::read_published;
 pub(super) use index::Index;
@@ -32,6 +32,7 @@ pub(super) use reader::Depth;
 pub(super) use slots::Slots;
 pub(super) use state::{Changes, Ending, Stray};
 pub(super) use state::{Connections, StrayWriter};
+pub(super) use successor::Successor;
 pub(super) use view::View;
 
 use super::platform::os::{Access, EXCLUSIVE, Identity};

@@ -3,11 +3,11 @@
 //! SQLite writes the database file only while a log covers those pages. So the order of the events shows which log
 //! explains each write, and any other write costs a comparison of the whole file.
 
-use super::ending::Successor;
 use super::frames::Span;
 use super::journal::Journal;
 use super::mark::Mark;
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
+use super::successor::Successor;
 use super::wal::{Orphan, Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, change_counter, has_auto_vacuum};
 use crate::frontend::capture::platform::os::{Identity, Version};

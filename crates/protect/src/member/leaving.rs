@@ -10,7 +10,7 @@ use crate::tree::classify::{is_database, is_gone};
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_parallel::spawn_with;
-use highwater_sqlite::capture::{Departure, UnfinishedCopy, key_flag, quoted};
+use highwater_sqlite::capture::{Departure, key_flag, quoted};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
@@ -210,8 +210,7 @@ impl Launcher {
         let has_successor = self.registry.databases.locked().iter().any(|it| it.name.file == name.file);
         if let Some(folder) = capture.conclude().filter(|_| !has_successor) {
             self.leftovers.add(&name.file, folder);
-            // After a kill, a start would put the mirror in place of a download that the program goes on with.
-            if !left.was_busy || UnfinishedCopy::find(&name.file, None).is_some() {
+            if !left.was_busy {
                 self.leftovers.remove_now(&name.file);
             }
         }

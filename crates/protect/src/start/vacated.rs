@@ -4,14 +4,14 @@ use crate::error::Result;
 use crate::inventory::DirectoryRecord;
 use crate::member::{Directory, Launcher};
 use crate::renames::still_vacated;
-use crate::tree::classify::{CAPTURE_SUFFIX, has_stream, is_database, with_suffix};
+use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use crate::tree::{Tree, Uncovered, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Departure, Options, StreamEnd, UnusedFolder, WriterRecord, delete_outdated, has_only_outdated_mirror,
-    is_unlogged_successor, key_flag, quoted, record_reused_name,
+    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, has_only_outdated_mirror, is_unlogged_successor,
+    key_flag, quoted, record_reused_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -36,6 +36,7 @@ pub(super) fn leave_out_renamed(
         launcher.setup.add_predecessor(&file, end);
         files.remove(&file);
         tree.freed.insert(file.clone());
+        tree.renamed.insert(file.clone());
         tree.revisited.insert(file);
     }
     Ok(())
@@ -99,19 +100,12 @@ pub(super) fn remove_outdated_mirrors(captured: &mut BTreeSet<PathBuf>, director
     }
 }
 
-/// Leaves the program its unfinished downloads under the names of earlier databases, which it may be about to resume.
-/// None could continue the stream of its name yet, and restoring that would mix the two.
-pub(super) fn hold_back_downloads(record: &WriterRecord, found: &mut Found, tree: &mut Tree<OsFiles>) {
-    // A file that still has its mirror may have been damaged instead.
+/// Leaves the program its unfinished downloads under the old names of renamed databases. None could continue the stream
+/// of its name yet, so capturing it would hold every response.
+pub(super) fn hold_back_downloads(renamed: &BTreeMap<String, StreamEnd>, found: &mut Found, tree: &mut Tree<OsFiles>) {
     for file in &found.databases - &found.captured {
-        let name = tree.relative(&file).to_string_lossy().into_owned();
-        let is_renamed = record.renamed.contains_key(&name);
-        let has_replaced = with_suffix(&file, CAPTURE_SUFFIX).join("state.json").exists();
-        if is_renamed || has_replaced || record.deleted.contains_key(&name) {
+        if renamed.contains_key(&*tree.relative(&file).to_string_lossy()) {
             tree.hold_back_at_start(&file, found);
-        }
-        if has_replaced && !is_renamed && !found.databases.contains(&file) {
-            found.displacing.insert(file);
         }
     }
 }
@@ -125,7 +119,7 @@ pub(super) fn mark_reused_names(
     directory: &Directory,
     options: &Options,
 ) -> Result<()> {
-    let is_plain = |file: &PathBuf| matches!(found.uncovered.get(file), Some(Uncovered::Plain | Uncovered::Incomplete));
+    let is_plain = |file: &PathBuf| found.uncovered.get(file) == Some(&Uncovered::Plain);
     let is_reused = |name: &str| {
         let file = directory.root.join(name);
         (found.databases.contains(&file) || is_plain(&file)) && !has_stream(&OsFiles::default(), &file)

@@ -174,6 +174,10 @@ impl Files for SharedDisk {
         disk.files.get(file).is_some_and(|inode| disk.inodes[*inode].has_copier || disk.inodes[*inode].is_open)
     }
 
+    fn may_have_transaction(&self, _: &Path) -> bool {
+        false
+    }
+
     fn has_copier(&self, file: &Path) -> bool {
         let disk = self.disk.borrow();
         disk.files.get(file).is_some_and(|inode| disk.inodes[*inode].has_copier)

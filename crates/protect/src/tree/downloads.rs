@@ -6,7 +6,7 @@
 use super::classify::{HEADER_BYTES, SQLITE_SUFFIXES, Uncovered, without_suffix};
 use super::files::Files;
 use super::walk::Found;
-use super::writers::History;
+use super::writers::Writers;
 use crate::platform::{Change, Watch};
 use highwater_sqlite::capture::UnfinishedCopy;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +17,9 @@ pub(super) struct Examination<'a> {
     pub walked: &'a BTreeSet<PathBuf>,
     /// Those whose `-journal`, `-wal` or `-shm` has had an event.
     pub journaled: &'a BTreeSet<PathBuf>,
-    pub is_member: &'a dyn Fn(&Path) -> bool,
+    /// The databases under whose names a start would restore another. An unfinished one may be a failed copy over that,
+    /// so it must fail the verdict like any damaged replacement.
+    pub taken: &'a BTreeSet<PathBuf>,
     /// The catalog covers what is no database, and reports mappings itself.
     pub has_catalog: bool,
 }
@@ -41,8 +43,8 @@ struct Download {
 #[derive(Default)]
 pub(super) struct Downloads {
     held_back: BTreeMap<PathBuf, Download>,
-    /// Members keep theirs, because the file that takes one's name is first examined after its events.
-    histories: BTreeMap<PathBuf, History>,
+    /// As of the events of this examination, and of the last one for a provisional download.
+    writers: BTreeMap<PathBuf, Writers>,
 }
 
 impl Downloads {
@@ -59,7 +61,7 @@ impl Downloads {
     /// Moves the unfinished ones among the databases that were found to the uncovered paths.
     pub fn hold_back(&mut self, files: &mut impl Files, examination: &Examination<'_>, found: &mut Found) {
         let changes = files.take_changes();
-        self.note_changes(&changes, examination);
+        self.note_changes(&changes);
         // Another file has that name now.
         for (path, _) in changes.iter().filter(|(_, change)| *change == Change::Entry) {
             self.held_back.remove(path);
@@ -67,30 +69,37 @@ impl Downloads {
         let was_walked = |file: &PathBuf, _: &mut Download| file.ancestors().any(|it| examination.walked.contains(it));
         let earlier = BTreeMap::from_iter(self.held_back.extract_if(.., was_walked));
         for (file, _) in found.uncovered.iter().filter(|(_, reason)| **reason == Uncovered::Incomplete) {
-            if !examination.has_catalog && header(files, file).is_none() && files.has_writer(file) {
-                let blank = Download { header: None, copy: None, has_writer: true, is_provisional: false };
-                self.held_back.insert(file.clone(), blank);
+            // Its header may have come since the walk.
+            let was_blank = earlier.get(file).is_some_and(|earlier| earlier.header.is_none());
+            // SQLite leaves no header of zeros outside a transaction, and cannot open a file that has one.
+            if !files.may_have_transaction(file) && (was_blank || header(files, file).is_none()) {
+                let has_writer = !examination.has_catalog && files.has_writer(file);
+                self.held_back
+                    .insert(file.clone(), Download { header: None, copy: None, has_writer, is_provisional: false });
             }
         }
-        for file in found.databases.clone() {
+        for file in &found.databases - examination.taken {
             let header = header(files, &file);
             let earlier = earlier.get(&file);
             let known = earlier.filter(|earlier| earlier.header.is_some());
             let has_commit = known.is_some_and(|known| known.header != header || examination.journaled.contains(&file));
-            let is_unused = match self.histories.get(&file) {
+            let is_unused = match self.writers.get(&file) {
                 _ if has_commit => false,
                 _ if examination.may_lack_events(&file) => files.has_copier(&file),
                 _ if known.is_some_and(|known| !known.is_provisional) => true,
-                Some(history) => history.has_one_writer(),
-                // No event has followed the last examination. A member that has just left has had none.
-                None => earlier.is_some() || files.has_copier(&file),
+                Some(Writers::None | Writers::Several) => false,
+                // Its one writer has found a file that SQLite cannot open, or has been recognized before.
+                _ if earlier.is_some() => true,
+                // SQLite's backup of a damaged database has one writer too.
+                Some(Writers::OneClosed) => false,
+                Some(Writers::OneOpen) | None => files.has_copier(&file),
             };
             if is_unused {
                 self.hold_if_unfinished(files, &file, header, known.and_then(|known| known.copy), found);
             }
         }
         let is_provisional = |file: &Path| self.held_back.get(file).is_some_and(|it| it.is_provisional);
-        self.histories.retain(|file, _| (examination.is_member)(file) || is_provisional(file));
+        self.writers.retain(|file, _| is_provisional(file));
     }
 
     /// The same for one file, whatever has happened to it before.
@@ -124,19 +133,17 @@ impl Downloads {
         self.held_back.insert(file.to_owned(), download);
     }
 
-    fn note_changes(&mut self, changes: &[(PathBuf, Change)], examination: &Examination<'_>) {
+    fn note_changes(&mut self, changes: &[(PathBuf, Change)]) {
         for (path, change) in changes {
-            let new = |file: &PathBuf| History::new((examination.is_member)(file));
             // The close of a file that was only read, or whose writes are already examined, shows nothing.
-            if *change != Change::Close || self.histories.contains_key(path) {
-                self.histories.entry(path.clone()).or_insert_with_key(new).note(*change);
+            if *change != Change::Close || self.writers.contains_key(path) {
+                let writers = self.writers.entry(path.clone()).or_default();
+                *writers = writers.after(*change);
             }
-            let database = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix));
-            if let Some(file) = database.filter(|_| *change != Change::Close) {
-                self.histories.entry(file).or_insert_with_key(new).note_log();
+            if let Some(database) = SQLITE_SUFFIXES.iter().find_map(|suffix| without_suffix(path, suffix)) {
+                self.writers.insert(database, Writers::Several);
             }
         }
-        self.histories.retain(|file, _| !examination.may_lack_events(file));
     }
 }
 

@@ -1,7 +1,7 @@
 //! The file system as the walker sees it. The simulation has one in memory.
 
 use crate::platform::{Change, Watch, Watcher};
-use highwater_sqlite::capture::{UnfinishedCopy, has_copier, has_writer};
+use highwater_sqlite::capture::{UnfinishedCopy, has_copier, has_writer, may_have_transaction};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use rustix::io::Errno;
 use std::collections::BTreeSet;
@@ -42,6 +42,7 @@ pub(crate) trait Files {
     /// Whether a process is known to write the database as SQLite would not.
     fn has_copier(&self, file: &Path) -> bool;
     fn has_writer(&self, file: &Path) -> bool;
+    fn may_have_transaction(&self, file: &Path) -> bool;
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()>;
     /// The watched paths that have changed since the last call. `None` if any may have.
     fn changed(&mut self) -> io::Result<Option<BTreeSet<PathBuf>>>;
@@ -116,6 +117,10 @@ impl Files for OsFiles {
 
     fn has_writer(&self, file: &Path) -> bool {
         has_writer(file)
+    }
+
+    fn may_have_transaction(&self, file: &Path) -> bool {
+        may_have_transaction(file)
     }
 
     fn watch(&mut self, path: &Path, watch: Watch) -> io::Result<()> {

@@ -46,6 +46,8 @@ pub(crate) struct Tree<F> {
     pub revisited: BTreeSet<PathBuf>,
     /// The names that databases have left, under which an empty file is a database too.
     pub freed: BTreeSet<PathBuf>,
+    /// Those of them that no start restores, because their databases are under other names.
+    pub renamed: BTreeSet<PathBuf>,
     /// The symbolic links to outside folders through which a database is captured.
     followed: BTreeSet<PathBuf>,
     /// The header with which each [unsupported](Uncovered::Unsupported) database was found.
@@ -76,6 +78,7 @@ impl<F: Files> Tree<F> {
             doubtful: BTreeMap::new(),
             revisited: BTreeSet::new(),
             freed: BTreeSet::new(),
+            renamed: BTreeSet::new(),
             followed: BTreeSet::new(),
             headers: BTreeMap::new(),
             has_catalog: false,
@@ -216,13 +219,13 @@ impl<F: Files> Tree<F> {
         let may_be_renamed = changes.has_removal || self.has_just_removed;
         self.has_just_removed = changes.has_removal;
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
-        let is_member = |file: &Path| members.contains_key(file);
-        let examination = Examination {
-            walked: &changed,
-            journaled: &journaled,
-            is_member: &is_member,
-            has_catalog: self.has_catalog,
+        let is_taken = |file: &&PathBuf| {
+            let has_had_database = self.freed.contains(*file) || self.files.exists(&with_suffix(file, CAPTURE_SUFFIX));
+            has_had_database && !self.renamed.contains(*file)
         };
+        let taken = BTreeSet::from_iter(found.databases.iter().filter(is_taken).cloned());
+        let examination =
+            Examination { walked: &changed, journaled: &journaled, taken: &taken, has_catalog: self.has_catalog };
         self.downloads.hold_back(&mut self.files, &examination, &mut found);
         changes.is_provisional = self.downloads.has_provisional();
         changes.created = self.account(&changed, found);

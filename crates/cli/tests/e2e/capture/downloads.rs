@@ -5,8 +5,9 @@ use super::directories::confirm;
 use super::gate::{Gated, assert_silent, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
-use super::site::insert;
+use super::site::{ROWS, insert};
 use crate::content::stock_write;
+use crate::fixture::wait_for;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
@@ -35,6 +36,13 @@ fn start(flags: &str, mode: &str) -> (Place, Gated, Vec<u8>) {
 fn allocate(place: &Place, name: &str, remote: &[u8]) -> File {
     let file = File::create(place.path(name)).expect("it can be created");
     file.set_len(remote.len() as u64).expect("it can grow");
+    file
+}
+
+/// As the first request of an upload does.
+fn allocate_in_request(place: &Place, gated: &Gated, name: &str, remote: &[u8]) -> File {
+    let file = allocate(place, name, remote);
+    confirm(gated);
     file
 }
 
@@ -92,68 +100,55 @@ fn download_through_a_mapping_is_stored_although_it_causes_no_event() {
     assert_stored(&place, "URL/new.db", 1, &remote);
 }
 
+/// It may be an operator's failed attempt to copy a backup back.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn download_in_place_of_a_database_holds_no_response_and_continues_its_stream() {
-    for (flags, deletes_first) in [("", false), ("", true), ("--files --files-wait 1KiB", false)] {
-        let (place, gated, remote) = start(flags, "DELETE");
+fn unfinished_copy_in_place_of_a_stored_database_is_not_protected_and_a_start_restores_that() {
+    for (flags, deletes_first) in [("", false), ("", true), ("--files", false)] {
+        let (place, mut gated, remote) = start(flags, "DELETE");
         create(&place, NEW, 1);
         confirm(&gated);
-        let file = unseen(&gated, || {
-            if deletes_first {
-                fs::remove_file(place.path(NEW)).unwrap();
-            }
-            let file = allocate(&place, NEW, &remote);
-            write_chunk(&file, &remote, 0);
-            file
-        });
-        confirm(&gated);
-        file.write_all_at(&remote, 0).unwrap();
-        drop(file);
-        confirm(&gated);
-        assert_stored(&place, "URL/new.db", 2, &remote);
-        assert_eq!(place.restored("URL/new.db --commit 1"), "1");
+        if deletes_first {
+            fs::remove_file(place.path(NEW)).unwrap();
+            confirm(&gated);
+        }
+        unseen(&gated, || write_chunk(&allocate(&place, NEW, &remote), &remote, 0));
+        gated.capture.wait_for("is damaged");
+        wait_for("the verdict", || (place.run("db status data/ --check").status != 0).then_some(()));
+        drop(gated);
+        assert_eq!(place.sql("URL data/", NEW, ROWS).ok(), "1\n", "{flags} {deletes_first}");
     }
 }
 
-/// Regression: its first response was held, and a start restored the earlier database in its place or held them all.
+/// Regression: its first response was held, and so was every response after a restart.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn upload_in_several_requests_can_reuse_the_name_of_a_database_and_outlast_a_restart() {
-    type Removal = fn(&Place);
-    let delete: Removal = |place| fs::remove_file(place.path(NEW)).unwrap();
-    let rename: Removal = |place| fs::rename(place.path(NEW), place.path("data/first.db")).unwrap();
-    for (remove, is_same_request) in [(delete, true), (delete, false), (rename, true), (rename, false), (|_| {}, true)]
-    {
-        let (place, gated, remote) = start("", "DELETE");
-        create(&place, NEW, 1);
+fn upload_in_several_requests_can_reuse_the_name_of_a_renamed_database_and_outlast_a_restart() {
+    let (place, gated, remote) = start("", "DELETE");
+    create(&place, NEW, 1);
+    confirm(&gated);
+    fs::rename(place.path(NEW), place.path("data/first.db")).unwrap();
+    confirm(&gated);
+    write_chunk(&allocate_in_request(&place, &gated, NEW, &remote), &remote, 0);
+    confirm(&gated);
+    gated.capture.stop();
+    let gated = place.gated("URL data/");
+    for number in 1..remote.len().div_ceil(CHUNK_BYTES) {
         confirm(&gated);
-        if !is_same_request {
-            remove(&place);
-            confirm(&gated);
-        }
-        unseen(&gated, || {
-            if is_same_request {
-                stock_write(&place.path(NEW), &insert(2));
-                remove(&place);
-            }
-            write_chunk(&allocate(&place, NEW, &remote), &remote, 0);
-        });
-        confirm(&gated);
-        if is_same_request {
-            drop(gated);
-        } else {
-            gated.capture.stop();
-        }
-        let gated = place.gated("URL data/");
-        for number in 1..remote.len().div_ceil(CHUNK_BYTES) {
-            confirm(&gated);
-            write_chunk(&File::options().write(true).open(place.path(NEW)).unwrap(), &remote, number);
-        }
-        confirm(&gated);
-        assert!(fs::read(place.path(NEW)).unwrap() == remote);
-        assert_eq!(place.restored("URL/new.db"), "7");
+        write_chunk(&File::options().write(true).open(place.path(NEW)).unwrap(), &remote, number);
     }
+    confirm(&gated);
+    assert!(fs::read(place.path(NEW)).unwrap() == remote);
+    assert_eq!(place.restored("URL/new.db"), "7");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn file_whose_only_writer_may_have_been_sqlite_is_stored() {
+    let (place, gated, remote) = start("", "DELETE");
+    unseen(&gated, || write_chunk(&allocate(&place, NEW, &remote), &remote, 0));
+    confirm(&gated);
+    assert_eq!(place.restored("URL/new.db"), "7");
 }
 
 /// SQLite can commit to the tables that have arrived.
@@ -174,7 +169,7 @@ fn abandoned_download_is_stored_only_once_it_has_a_commit() {
             write_chunk(&allocate(&place, name, &remote), &remote, 0);
         };
         if is_seen_first {
-            abandon();
+            write_chunk(&allocate_in_request(&place, &gated, name, &remote), &remote, 0);
             confirm(&gated);
             assert!(place.run("db status data/ --check --json").ok().contains("incomplete"));
             assert!(!place.path(&format!("{name}-capture")).exists());
@@ -226,7 +221,7 @@ fn copy_with_one_page_of_zeros_is_stored_like_any_damaged_database() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn abandoned_download_that_is_renamed_over_a_database_is_not_confirmed() {
     let (place, mut gated, remote) = start("", "DELETE");
-    write_chunk(&allocate(&place, NEW, &remote), &remote, 0);
+    write_chunk(&allocate_in_request(&place, &gated, NEW, &remote), &remote, 0);
     confirm(&gated);
     fs::rename(place.path(NEW), place.path(MAIN)).unwrap();
     let client = respond(&gated);

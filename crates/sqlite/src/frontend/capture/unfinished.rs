@@ -9,7 +9,6 @@ use crate::formats::record::is_zero;
 use crate::formats::reserved::is_encrypted;
 use crate::formats::types::PageNumber;
 use crate::local::bind::existing::read_shape;
-use highwater_disk::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
@@ -48,7 +47,7 @@ pub fn has_writer(file: &Path) -> bool {
     LockFile::open_to_read(file).is_ok_and(|open| open.is_open_for_writing() == Some(true))
 }
 
-/// Whether a process is known to write the database as SQLite would not. This is slow while any process can write it.
+/// Whether a process is known to write the database as SQLite would not, and none to have a connection. This is slow while any process can write it.
 #[must_use]
 pub fn has_copier(file: &Path) -> bool {
     let Ok(open) = LockFile::open_to_read(file) else { return false };
@@ -56,14 +55,13 @@ pub fn has_copier(file: &Path) -> bool {
     open.is_open_for_writing() != Some(false)
         && !is_in_use(file, &open)
         && open.0.read_exact_at(&mut header, 0).is_ok()
-        && processes::has_copier(file, writer_version(&header))
+        && processes::has_only_copiers(file, writer_version(&header))
 }
 
-/// Whether the file ends with a sector of zeros, as it does from its allocation until a copy in sequence is complete.
-pub(super) fn has_blank_end(file: &dyn File) -> io::Result<bool> {
-    let mut end = [0; SECTOR_BYTES];
-    file.read_exact_at(&mut end, file.length()?.saturating_sub(SECTOR_BYTES as u64))?;
-    Ok(is_zero(&end))
+/// Whether SQLite may be writing the file.
+#[must_use]
+pub fn may_have_transaction(file: &Path) -> bool {
+    !LockFile::open_to_read(file).is_ok_and(|open| !is_in_use(file, &open))
 }
 
 fn is_in_use(file: &Path, open: &LockFile) -> bool {

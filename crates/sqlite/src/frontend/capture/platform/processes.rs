@@ -94,9 +94,22 @@ pub(crate) fn is_open(path: &Path) -> bool {
 
 /// Whether a process is copying over the database, whose header names this version of SQLite.
 pub(crate) fn has_copier(path: &Path, writer_version: u32) -> bool {
-    let Ok(file) = path.metadata() else { return false };
+    usages(path).is_some_and(|(usages, file_bytes)| is_copy(&usages, file_bytes, writer_version))
+}
+
+/// The same if no connection has it open beside that process.
+pub(crate) fn has_only_copiers(path: &Path, writer_version: u32) -> bool {
+    let is_connection = |it: &Usage| it.flags & libc::O_ACCMODE == libc::O_RDWR && it.flags & libc::O_NOFOLLOW != 0;
+    usages(path).is_some_and(|(usages, file_bytes)| {
+        is_copy(&usages, file_bytes, writer_version) && !usages.iter().any(is_connection)
+    })
+}
+
+/// Those of other processes, and the length of the file.
+fn usages(path: &Path) -> Option<(Vec<Usage>, u64)> {
+    let file = path.metadata().ok()?;
     let open = others().into_iter().flat_map(descriptors).filter(|open| open.is(path.file_name(), &file));
-    is_copy(&Vec::from_iter(open.filter_map(|open| open.usage())), file.len(), writer_version)
+    Some((open.filter_map(|open| open.usage()).collect(), file.len()))
 }
 
 /// A connection that is taken for a copy would hold the gate until it closes, so any doubt means that there is none.

@@ -4,7 +4,7 @@
 //! another database over the file without truncating it.
 
 use super::reader::{Depth, Reader};
-use super::state::{Stray, StrayWriter};
+use super::state::StrayWriter;
 use super::view::View;
 use super::{ReadError, Source};
 use crate::formats::first_page::{HEADER_BYTES, is_in_wal_mode};
@@ -71,14 +71,6 @@ impl Source {
         let has_one_writer = matches!(reader.stray_writer, StrayWriter::Unexamined | StrayWriter::Connected);
         let is_snapshot_logged = reader.unlogged.is_empty() && reader.wal.is_none();
         Ok(is_locked && has_one_writer && is_snapshot_logged && reader.unlocked_header == Some(header))
-    }
-
-    /// Whether a write without a log is still to be logged, and its writer is not known to be a connection.
-    pub fn may_be_copied_over(&self) -> bool {
-        let reader = self.reader();
-        let has_stray = reader.unlogged.stray.max(reader.state.changes().stray) != Stray::None;
-        // Only an event names a writer. A file that was found like this is no copy in progress.
-        has_stray && !matches!(reader.stray_writer, StrayWriter::None | StrayWriter::Connected)
     }
 
     /// Stops waiting for a lock under which nothing has been written. It may be idle, as in exclusive locking mode.

@@ -9,7 +9,6 @@ use crate::frontend::capture::decide::stray::{self, Verdict};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::source::{Ending, Source, Stray};
-use crate::frontend::capture::unfinished::{UnfinishedCopy, has_blank_end, has_copier};
 use crate::sys::guard::lock;
 use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
@@ -59,8 +58,7 @@ impl Worker {
 
     /// A file that has stopped being a database, as at the start of a copy over it, ends its capture.
     pub(super) fn take_image(&self, mirror: &Mirror, source: &Arc<Source>) -> Result<Image> {
-        let image = if self.is_being_filled(source) { Ok(None) } else { mirror.compare(source) };
-        match image {
+        match mirror.compare(source) {
             Ok(Some(image)) => Ok(image),
             Err(error) if error.kind() != Code::NotADatabase => Err(error),
             _ => {
@@ -68,17 +66,6 @@ impl Worker {
                 Err(self.context.error(Code::FileReplaced, "no longer holds the database that was captured"))
             }
         }
-    }
-
-    /// Whether a copy has truncated the file unseen, and has given it a length and a header again.
-    fn is_being_filled(&self, source: &Source) -> bool {
-        let file = &self.context.source.database;
-        // The last test shows that the name still holds this capture's file.
-        self.context.root().is_some()
-            && source.may_be_copied_over()
-            && (has_blank_end(&*source.database).unwrap_or(false) || has_copier(file))
-            && UnfinishedCopy::find(file, None).is_some()
-            && source.ending().is_none()
     }
 
     /// Returns `false` if the image has a change that must not be replicated.

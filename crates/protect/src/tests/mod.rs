@@ -30,7 +30,7 @@ fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
         "finish a download",
         "finish through a mapping",
         "commit to a download",
-        "release beside a download",
+        "hold a download back",
         "rename",
         "rename during a step",
         "delete",

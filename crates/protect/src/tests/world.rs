@@ -299,6 +299,8 @@ impl World {
         self.driver.step(self.now_ms, Input::Tick);
         if !self.driver.host.is_stopped && self.chance(25) {
             self.check_paths()?;
+            let has_download = self.has_held_back_download();
+            self.driver.host.trace.extend(has_download.then_some("hold a download back"));
         }
         for member in Vec::from_iter(self.driver.machine.awake().cloned()) {
             let stop = member.handle.borrow().stop.clone();
@@ -314,6 +316,14 @@ impl World {
         Ok(())
     }
 
+    /// Must follow an examination.
+    fn has_held_back_download(&self) -> bool {
+        let (disk, machine) = (self.disk.borrow(), &self.driver.machine);
+        let is_found = |path: &PathBuf| machine.members().contains_key(path) || machine.postponed().contains_key(path);
+        let mut unfinished = disk.files.iter().filter(|(_, inode)| disk.inodes[**inode].is_unfinished);
+        unfinished.any(|(path, _)| !is_in(EXCLUDED, path) && !is_in(NESTED, path) && !is_found(path))
+    }
+
     fn respond(&mut self) -> Checked {
         let disk = self.disk.borrow();
         let rows = disk.files.values().filter_map(|inode| Some((*inode, disk.rows(*inode)?.clone())));
@@ -324,11 +334,9 @@ impl World {
             Some((inode, member.file.clone(), disk.rows(inode)?.clone()))
         });
         let shown = Shown { rows, deleted: deleted.collect(), left: self.driver.host.left.len() };
-        let is_held_back = |path: &PathBuf| !is_in(EXCLUDED, path) && !self.driver.machine.members().contains_key(path);
-        let has_download = disk.files.iter().any(|(path, it)| disk.inodes[*it].is_unfinished && is_held_back(path));
         drop(disk);
         if self.driver.has_nothing_pending() {
-            self.driver.host.trace.push(if has_download { "release beside a download" } else { "release at once" });
+            self.driver.host.trace.push("release at once");
             return self.release(&shown);
         }
         self.step_round(Waiter::Response { shown, since_ms: self.now_ms }, Input::Responses)

@@ -38,6 +38,8 @@ pub struct Link {
     pub refuses_commits: AtomicBool,
     /// How many of those writes have passed.
     pub commit_writes: AtomicU64,
+    /// Unless this is 0, a write beyond that many waits.
+    pub commit_writes_max: AtomicU64,
     /// The first request that begins so sets the flag, and waits until this is `None`.
     pub held_request: Mutex<Option<(&'static str, bool)>>,
     /// Each request that begins so loses its connection.
@@ -71,6 +73,9 @@ impl Link {
                 return Verdict::Close;
             }
             link.commit_writes.fetch_add(is_commit.into(), SeqCst);
+            while is_commit && (1..link.commit_writes.load(SeqCst)).contains(&link.commit_writes_max.load(SeqCst)) {
+                std::thread::sleep(Duration::from_millis(20));
+            }
             let held = || link.held_request.lock().expect("no panic");
             let is_first =
                 |(start, has_come): &mut (&str, bool)| target.starts_with(*start) && !std::mem::replace(has_come, true);

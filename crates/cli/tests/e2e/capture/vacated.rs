@@ -2,6 +2,7 @@
 
 use super::closing::unseen;
 use super::directories::confirm;
+use super::gate::{line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
@@ -9,6 +10,8 @@ use crate::content::{stock, stock_write};
 use crate::fixture::{copy_folder, text, wait_for};
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 const LIVE: &str = "data/app.db";
 const STAGED: &str = "data/staged.db";
@@ -97,6 +100,31 @@ fn old_name_can_be_used_again_after_a_start_in_an_outage() {
         let expected: &[&str] = if is_same_file { &["staged.db 7"] } else { &["app.db 7", "staged.db 9"] };
         assert_eq!(databases(&place, "elsewhere"), expected);
     }
+}
+
+/// Regression: the claim extended the old stream after its end was recorded, which brought the old name back.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_name_stays_away_if_its_claim_arrives_after_the_rename() {
+    let mut place = after_a_rename(Kind::Server);
+    place.set_down(true);
+    let mut gated = place.gated("URL data/");
+    // The first claim repeats the last run's epoch, and is refused.
+    let refused = place.link.commit_writes.load(SeqCst) + 1;
+    place.link.commit_writes_max.store(refused, SeqCst);
+    place.set_down(false);
+    wait_for("the claim", || (place.link.commit_writes.load(SeqCst) > refused).then_some(()));
+    rename(&place, LIVE, "data/kept.db");
+    let client = respond(&gated);
+    gated.capture.wait_for("kept.db to");
+    // Long enough for a record that does not wait for the claim, and then for the claim to arrive.
+    std::thread::sleep(Duration::from_secs(1));
+    place.link.commit_writes_max.store(0, SeqCst);
+    std::thread::sleep(Duration::from_millis(200));
+    assert_eq!(line(&client), Ok("saved\n".to_owned()));
+    drop(gated);
+    place.run("protect URL elsewhere/ -- true").ok();
+    assert_eq!(databases(&place, "elsewhere"), ["kept.db 7"]);
 }
 
 #[test]

@@ -77,6 +77,9 @@ impl Capture {
         // The worker may have logged one more commit, and its last write of the state may have overtaken the first record.
         self.record_successor();
         self.note_predecessor(end);
+        if self.departure().is_some_and(|departure| departure.may_be_rename()) {
+            self.await_claim(is_closing);
+        }
         let is_deferred = Cell::new(false);
         let gives_up = || {
             is_deferred.set(is_closing());
@@ -98,6 +101,21 @@ impl Capture {
             Remains::Unused
         } else {
             Remains::Unsent
+        }
+    }
+
+    /// A start honors a rename only at the exact end of the old stream, which a claim that arrived later would move.
+    fn await_claim(&self, is_closing: &dyn Fn() -> bool) {
+        let Some(mirror) = self.shared.mirror.get().filter(|mirror| mirror.replication.is_active()) else { return };
+        let started = Instant::now();
+        let gives_up = || {
+            let is_delayed =
+                !mirror.replication.trouble().is_empty() || started.elapsed() >= self.context.options.timeout;
+            let may_not_claim = self.context.claim_guard().is_some_and(|guard| guard.has_refused());
+            may_not_claim || mirror.is_refused() || (is_delayed && is_closing())
+        };
+        while mirror.replication.wait_until(PROGRESS_POLL, |_| mirror.is_claimed()) == Ok(false) && !gives_up() {
+            mirror.replication.push();
         }
     }
 

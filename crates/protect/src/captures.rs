@@ -160,8 +160,9 @@ impl Captures {
             files.barrier().note_new_members();
         }
         let postponed = driver.machine.postponed().values().next().cloned();
-        let lingering = driver.machine.lingering().first().map(|file| verdict::of_lingering(file));
-        self.warn_of_lingering(lingering.as_ref());
+        let lingering = driver.machine.lingering().iter().find_map(|file| driver.machine.members().get(file));
+        let lingering = lingering.map(|member| verdict::of_lingering(&member.handle, self.files.is_some()));
+        self.warn_of_lingering(lingering.as_ref(), driver.machine.has_ended());
         if let Some(files) = &self.files {
             if driver.machine.failure().is_some() {
                 files.note_failure(driver.machine.members().keys());
@@ -190,14 +191,14 @@ impl Captures {
         decision
     }
 
-    /// Warns once, and only if the condition lasts. The verdict shows it at once.
-    fn warn_of_lingering(&self, lingering: Option<&Condition>) {
+    /// Warns once, and only if the condition lasts, or outlasts the run. The verdict shows it at once.
+    fn warn_of_lingering(&self, lingering: Option<&Condition>, has_ended: bool) {
         let mut warn_at = self.lingering_warning_at.locked();
         if self.view.locked().lingering.as_ref() != lingering {
             *warn_at = Some(Instant::now() + RENAME_GAP);
         }
         if let Some(condition) = lingering
-            && warn_at.take_if(|at| *at <= Instant::now()).is_some()
+            && warn_at.take_if(|at| has_ended || *at <= Instant::now()).is_some()
         {
             log!("warning: {}", condition.message);
         }

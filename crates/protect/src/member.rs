@@ -21,6 +21,7 @@ use crate::words::warn_of_default_window;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     Capture, Condition, Event, FileGuard, Options, ReplacedFile, ReplacementGuard, Setup, StreamEnd, is_interference,
+    key_flag, quoted,
 };
 use highwater_sqlite::engine::Layout;
 use leaving::Left;
@@ -119,6 +120,12 @@ impl Database {
     /// Whether the program has closed it, and deleted or renamed it.
     pub fn is_departing(&self) -> bool {
         self.name.is_in_directory() && self.capture.has_left() && self.capture.is_closed()
+    }
+
+    /// The command that restores this commit into a new file.
+    pub fn restore_command(&self, commit: u64) -> String {
+        let url = &self.name.url;
+        format!("highwater db restore {} restored.db --commit {commit}{}", quoted(url), key_flag(url))
     }
 
     /// Why it may not claim its stream.

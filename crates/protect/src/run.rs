@@ -198,7 +198,7 @@ fn close(config: &Config, captures: &Captures, exit: Exit) -> Ending {
     if databases.is_empty() && failure.is_none() && captures.files.is_none() {
         log!("{} has no database, so nothing was replicated; check its path and any --exclude", config.path.display());
     }
-    let has_gap = captures.links.check().or(captures.view().gap).is_some()
+    let has_gap = captures.links.check().or(captures.view().gap).or(captures.view().lingering).is_some()
         || databases.iter().any(|database| may_miss_commits(database));
     captures.take_last_findings(&databases);
     let files = captures.files.as_ref().map_or(Ok(true), |files| files.finish(failure.as_ref()));

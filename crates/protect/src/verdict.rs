@@ -3,6 +3,7 @@
 //! "Protected" means that a restore would work now, and that the writer knows of nothing that would keep a commit from
 //! its stream. Each function returns why not.
 
+use crate::member::Database;
 use crate::platform;
 use crate::tree::Uncovered;
 use highwater_base::Millis;
@@ -62,11 +63,17 @@ pub fn of_published(read: &StatusRead) -> serde_json::Result<Option<String>> {
 }
 
 /// A restore would bring such a database back, because its deletion may yet turn out to be a mistake.
-pub(crate) fn of_lingering(file: &Path) -> Condition {
+pub(crate) fn of_lingering(database: &Database, has_catalog: bool) -> Condition {
+    // A stop closes the database, and a catalog then records its deletion.
+    let remedy = if has_catalog {
+        format!("`{}` gives a copy", database.restore_command(database.capture.logged_commit()))
+    } else {
+        "start again, which restores it".to_owned()
+    };
     let text = format!(
         "{} was deleted or renamed while it was open. That takes effect once the program closes it, and a commit to \
-         it stops the program. If it was a mistake, start again, which restores it",
-        file.display()
+         it stops the program. If it was a mistake, {remedy}",
+        database.name.file.display()
     );
     Condition::coded(Code::FileReplaced, text)
 }

@@ -253,9 +253,9 @@ impl Launcher {
 }
 
 fn explain_restore(database: &Database) {
-    let (Named { url, file, .. }, commit) = (&database.name, database.capture.acknowledged_commit());
+    let (file, commit) = (&database.name.file, database.capture.acknowledged_commit());
     if commit > 0 && !file.exists() {
-        let command = format!("highwater db restore {} restored.db --commit {commit}{}", quoted(url), key_flag(url));
+        let command = database.restore_command(commit);
         log!("{} was deleted or renamed. Within the retention window, `{command}` restores it", file.display());
     }
 }

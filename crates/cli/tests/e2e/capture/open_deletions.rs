@@ -66,6 +66,36 @@ fn program_goes_on_while_it_commits_nothing_to_the_deleted_database() {
     }
 }
 
+/// Regression: a sidecar that ended before its program failed, although it had every commit.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn sidecar_can_stop_before_the_deleted_database_is_closed() {
+    for (flags, mode, suffixes) in [("", "DELETE", &[""][..]), ("--files", "WAL", &["-wal", "-shm", ""])] {
+        let (place, gated, open) = with_open_tenant(flags, mode);
+        delete_files(&place, suffixes);
+        confirm(&gated);
+        let log = gated.capture.stop();
+        assert!(log.contains(WARNING) && !log.contains("all changes"), "{log}");
+        drop(open);
+        assert_eq!(place.sql(&format!("URL data/ {flags}"), TENANT, super::site::ROWS).ok(), "1,2\n");
+    }
+}
+
+/// Regression: it advised a restart, whose stop closes the database and so makes the deletion last.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn advice_for_a_mistaken_deletion_holds_after_the_close_with_files() {
+    let (place, mut gated, open) = with_open_tenant("--files", "DELETE");
+    delete_files(&place, &[""]);
+    gated.capture.wait_for(WARNING);
+    let warning = gated.capture.log();
+    drop(open);
+    confirm(&gated);
+    gated.capture.stop();
+    place.follow(&warning, "restore").ok();
+    assert_eq!(crate::content::stock(&place.path("restored.db"), super::site::ROWS), "1,2\n");
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn later_commit_stops_the_program_and_a_start_restores_the_database() {

@@ -34,7 +34,9 @@ impl Capture {
     /// # Errors
     /// As [`Self::finish`].
     pub fn finish_within(&self, timeout: Duration) -> Result<Finished> {
-        self.send_and_close(self.end_worker(), timeout, &|| true)
+        // A sidecar can end before the program closes a database that it has deleted. No awaited commit is missing then.
+        let captured = self.end_worker().or_else(|error| if self.lingers() { Ok(()) } else { Err(error) });
+        self.send_and_close(captured, timeout, &|| true)
     }
 
     /// After this, the mirror gets no further commit.

@@ -80,3 +80,27 @@ fn condition_that_ends_on_a_full_disk_leaves_the_status() {
     fs::remove_file(place.path("full")).unwrap();
     await_status(0);
 }
+
+/// Regression: each idle database kept up to 16 MiB of log, and one that was never written a whole third copy.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn idle_database_keeps_only_its_mirror() {
+    const SLACK_BYTES: u64 = 300_000;
+    let place = Place::new(Kind::Folder);
+    super::programs::create(&place, "data/app.db", 1);
+    stock_write(&place.path("data/app.db"), "CREATE TABLE large AS SELECT randomblob(2000000) AS bytes");
+    let gated = place.gated("URL data/");
+    let await_empty_log = || {
+        let log = place.path("data/app.db-capture/mirror-highwater/log");
+        let bytes = || fs::read_dir(&log).unwrap().flat_map(|it| it?.metadata()).map(|it| it.len()).sum::<u64>();
+        wait_for("an empty log", || (bytes() < SLACK_BYTES).then_some(()));
+    };
+    confirm(&gated);
+    await_empty_log();
+    stock_write(&place.path("data/app.db"), "UPDATE large SET bytes = randomblob(1000000); INSERT INTO t VALUES (2)");
+    confirm(&gated);
+    await_empty_log();
+    drop(gated);
+    place.sql("URL data/", "data/app.db", "INSERT INTO t VALUES (3)").fails(0, &["continued 1 database"]);
+    assert_eq!(place.restored("URL/app.db"), "1,2,3");
+}

@@ -115,6 +115,27 @@ impl Engine {
         self.hashes().zero_gaps(upto, sync).map(|()| true)
     }
 
+    /// Lets a segment of at least this size end early, once none of its records is needed. An idle database would
+    /// otherwise keep it, and it can hold every page.
+    pub(crate) fn end_spent_segments_from(&self, bytes: u64) {
+        assert!(bytes > 0, "an empty segment never ends");
+        self.spent_segment_bytes.get_or_init(|| bytes);
+    }
+
+    fn end_spent_segment(&self, needed: LogPosition) -> io::Result<()> {
+        let Some(&bytes_min) = self.spent_segment_bytes.get() else { return Ok(()) };
+        let is_spent = || needed == self.log.written().position && self.log.tail_bytes() >= bytes_min;
+        if !is_spent() || self.writable().is_err() || !self.is_at_original_path() {
+            return Ok(());
+        }
+        // A commit that is being logged needs the segment anyway.
+        let Some(_committing) = self.shared.try_lock(Lock::Commit).filter(|_| is_spent()) else { return Ok(()) };
+        // On a full disk, the records go on in the old segment.
+        self.log.begin_segment().or_else(|_| self.log.abandon_segment()).inspect_err(|error| {
+            self.stop(StopReason::new(StopCode::LogFailed, format!("cannot remove an unused log segment: {error}")));
+        })
+    }
+
     /// Releases the log that neither recovery nor the stream needs.
     pub(super) fn release(&self) -> io::Result<()> {
         let needed = {
@@ -123,6 +144,7 @@ impl Engine {
         };
         self.refresh()?;
         self.log.forget(needed);
+        self.end_spent_segment(needed)?;
         if self.log.can_release(needed) && self.is_at_original_path() {
             // Before a segment is deleted, both the next segment and the `meta` that makes it obsolete must be durable.
             self.sync_meta()?;

@@ -159,6 +159,7 @@ impl Engine {
             copy_id_suffix: Default::default(),
             before_claim: Default::default(),
             ceiling: Default::default(),
+            spent_segment_bytes: Default::default(),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),
             plain_bytes: AtomicU64::new(plain_bytes),

@@ -89,6 +89,8 @@ pub struct Engine {
     /// Runs before the replicator sends a claim. After an error, the claim is tried again later.
     pub(crate) before_claim: std::sync::OnceLock<BeforeClaim>,
     pub(crate) ceiling: std::sync::OnceLock<Ceiling>,
+    /// See [`Engine::end_spent_segments_from`].
+    pub(super) spent_segment_bytes: std::sync::OnceLock<u64>,
     /// The time that commits carry if there is no timer.
     pub(super) simulated_time: Mutex<Option<Millis>>,
     /// SQLite synced the last confirmed commit, as under `synchronous=FULL`.

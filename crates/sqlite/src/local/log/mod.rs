@@ -211,18 +211,37 @@ impl Log {
         let last = self.confirmed();
         let start = last.position;
         let lsn = last.lsn + 1;
-        if start.0 - self.shared.get(Word::Segment) >= self.segment_bytes {
+        if self.tail_bytes() >= self.segment_bytes {
             // On a full disk this fails, and recovery removes a segment without a complete header.
-            create_segment(
-                &*self.disk,
-                &self.layout,
-                &SegmentHeader { lineage: self.lineage, position: start, first_lsn: lsn },
-            )?;
-            self.shared.set(Word::Zeroed, 0);
-            self.shared.set(Word::Segment, start.0);
+            self.begin_segment()?;
         }
         let (segment, file) = self.tail()?;
         Ok(Appending { file, segment, start, end: start, synced: self.synced(), lsn })
+    }
+
+    /// The bytes of the confirmed records in the newest segment.
+    pub(crate) fn tail_bytes(&self) -> u64 {
+        self.confirmed().position.0.saturating_sub(self.shared.get(Word::Segment))
+    }
+
+    /// Begins an empty segment after the last record, which must be confirmed. After an error, no record may follow until
+    /// this or [`Log::abandon_segment`] succeeds.
+    pub(crate) fn begin_segment(&self) -> io::Result<()> {
+        let last = self.confirmed();
+        let header = SegmentHeader { lineage: self.lineage, position: last.position, first_lsn: last.lsn + 1 };
+        create_segment(&*self.disk, &self.layout, &header)?;
+        self.shared.set(Word::Zeroed, 0);
+        self.shared.set(Word::Segment, last.position.0);
+        Ok(())
+    }
+
+    /// Durably removes what a failed [`Log::begin_segment`] has left. Recovery would look there for the next records.
+    pub(crate) fn abandon_segment(&self) -> io::Result<()> {
+        assert!(self.tail_bytes() > 0, "the newest segment is never removed");
+        match self.disk.remove(&self.layout.segment(self.confirmed().position)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            removed => removed.and_then(|()| self.disk.sync_directory(&self.layout.log)),
+        }
     }
 
     /// The record is written; it stays unconfirmed until [`Log::confirm`].

@@ -43,6 +43,8 @@ use std::time::{Duration, Instant};
 const RECENT_BYTES: u64 = 8 << 20;
 /// Log bytes after which the mirror is checkpointed. Frames wait meanwhile.
 const CHECKPOINT_BYTES: u64 = 8 << 20;
+/// An idle mirror keeps less log than this. Giving it up costs three syncs.
+const IDLE_LOG_BYTES_MAX: u64 = 256 << 10;
 
 type Logged = std::result::Result<(), AppendFailed>;
 
@@ -186,6 +188,7 @@ impl Mirror {
             engine.ceiling.get_or_init(|| Ceiling { commit, is_open: Box::new(move || guard.is_settled()) });
         }
         engine.keep_recent_pages(RECENT_BYTES);
+        engine.end_spent_segments_from(IDLE_LOG_BYTES_MAX);
         let replication = Replication::start_with(engine.clone(), context.client())?;
         let mut owner = OwnerWatch::new(engine.clone(), ClientOptions::from_environment as fn() -> ClientOptions);
         if context.root().is_some() {

@@ -31,6 +31,9 @@ fn inject(disk: &SimDisk, crash: Crash) {
 fn step(host: &mut Host, disk: &SimDisk, seed: u64) -> Result<(), String> {
     let text = |error: io::Error| error.to_string();
     host.edits = true;
+    if seed.is_multiple_of(2) {
+        host.engine.end_spent_segments_from(1);
+    }
     let pages = host.guarantees.latest().len() as u32;
     let kind = host.random.below(20);
     let pages_after = match host.random.below(6) {
@@ -56,6 +59,7 @@ fn step(host: &mut Host, disk: &SimDisk, seed: u64) -> Result<(), String> {
             host.checkpoint(&*database).map_err(text)
         }
         15 => host.replicate(false).map_err(text),
+        16 if seed.is_multiple_of(2) => host.replicate_all().map_err(text),
         16..=18 => host.replicate(true).map_err(text),
         _ => {
             host.engine.close();
@@ -200,9 +204,7 @@ fn segments_are_deleted_only_after_the_checkpoint_is_durable() {
     for _ in 0..14 {
         host.commit(6, &[1, 2, 3, 4, 5, 6], true).expect("commit");
     }
-    while host.engine.progress().acknowledged < host.engine.confirmed_end() {
-        host.replicate(true).expect("acknowledge");
-    }
+    host.replicate_all().expect("acknowledge");
     let guarantees = host.guarantees;
     drop(host.engine);
     before.power_loss();

@@ -225,6 +225,13 @@ impl Host {
         Ok(())
     }
 
+    pub fn replicate_all(&mut self) -> io::Result<()> {
+        while self.engine.pending_bytes() > 0 {
+            self.replicate(true)?;
+        }
+        Ok(())
+    }
+
     /// Records a batch up to a random confirmed byte as in flight, and optionally acknowledges it.
     pub fn replicate(&mut self, acknowledge: bool) -> io::Result<()> {
         let progress = self.engine.progress();

@@ -58,6 +58,29 @@ fn full_disk_fails_only_the_current_commit() {
     assert!(read_database(&disk) == bytes_of(host.guarantees.latest()));
 }
 
+#[test]
+fn spent_segment_ends_unless_the_next_cannot_be_written() {
+    for is_full in [false, true] {
+        let disk = bound(1);
+        let mut host = Host::fresh(&disk, 1);
+        let database = host.engine.database();
+        host.engine.end_spent_segments_from(1);
+        host.commit(2, &[1, 2], true).expect("commit");
+        host.checkpoint(&*database).expect("checkpoint");
+        let name = format!("{:020}.log", host.engine.confirmed_end().0);
+        disk.fail(Operation::Write, &name, 0, is_full.into(), libc::ENOSPC);
+        host.replicate_all().expect("acknowledge");
+        assert_eq!(host.engine.log.bytes() > 0, is_full);
+        host.commit(2, &[2], true).expect("commit");
+        host.checkpoint(&*database).expect("checkpoint");
+        host.commit(2, &[1], true).expect("commit");
+        drop((host.engine, database));
+        disk.power_loss();
+        assert_eq!(open(&disk).expect("open").progress().last_lsn, 4);
+        assert!(read_database(&disk) == bytes_of(host.guarantees.latest()));
+    }
+}
+
 /// The log was overwritten with a copy of another one, and a batch holds only the start of a record.
 #[test]
 fn part_of_a_record_is_sent_only_from_its_own_position() {

@@ -10,7 +10,7 @@ use crate::local::engine::checked::{UNKNOWN, checksum};
 use crate::local::engine::file_locks::{Locks, lock_database, lock_process};
 use crate::local::engine::pages::PageTable;
 use crate::local::engine::{Layout, OpenError, dry_run};
-use crate::local::log::{Log, ScanError, Scanned, read_records_onto, scan};
+use crate::local::log::{Log, ScanError, Scanned, is_out_of_descriptors, read_records_onto, scan};
 use crate::local::shared::leftover_checksums;
 use highwater_disk::{Disk, File, OpenMode};
 use std::io;
@@ -85,7 +85,9 @@ fn recover_observed(
 
 pub(crate) fn open_meta(disk: &dyn Disk, layout: &Layout) -> Result<(MetaFile, Meta), OpenError> {
     let wrap = |error| OpenError::Meta { path: layout.meta.display().to_string(), error };
-    let file = disk.open(&layout.meta, OpenMode::Write).map_err(|error| wrap(MetaError::Io(error)))?;
+    let file = disk.open(&layout.meta, OpenMode::Write).map_err(|error| {
+        if is_out_of_descriptors(&error) { OpenError::io(layout)(error) } else { wrap(MetaError::Io(error)) }
+    })?;
     MetaFile::open(file).map_err(wrap)
 }
 
@@ -234,7 +236,10 @@ impl Recovery<'_> {
             url: meta.binding.url.clone(),
         };
         let scanned = scan(self.disk, self.layout, meta.binding.lineage, base, meta.durable_floor());
-        let scanned = scanned.map_err(corrupt)?;
+        let scanned = scanned.map_err(|error| match error {
+            ScanError::Io(error) if is_out_of_descriptors(&error) => OpenError::io(self.layout)(error),
+            damage => corrupt(damage),
+        })?;
         let at = meta.checkpoint;
         if scanned.index.checkpoint_at(at.position).map(|found| (found.lsn, found.checksum))
             != Some((at.lsn, at.checksum))

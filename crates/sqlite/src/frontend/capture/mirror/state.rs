@@ -8,6 +8,7 @@ use crate::frontend::capture::entries::with_write_access;
 use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::local::bind::{Lineage, bound_to};
 use crate::local::engine::open::bytes_of;
+use crate::local::log::is_out_of_descriptors;
 use crate::local::settings;
 use crate::sys::guard::lock;
 use crate::sys::json_file::read_json;
@@ -78,6 +79,7 @@ impl State {
             Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::InvalidData) => {
                 return Ok(Self::default());
             }
+            Err(error) if is_out_of_descriptors(&error) => return Err(context.naming_file(error.into())),
             Err(error) => error.to_string(),
         };
         let text = format!("cannot be captured, because {} is unreadable: {why}", path.display());

@@ -81,6 +81,17 @@ fn spent_segment_ends_unless_the_next_cannot_be_written() {
     }
 }
 
+/// Regression: it was reported as damage, with the advice to restore the database.
+#[test]
+fn lack_of_descriptors_is_no_damage() {
+    for file in ["meta", ".log"] {
+        let disk = bound(1);
+        disk.fail(Operation::Open, file, 0, 1, libc::EMFILE);
+        assert_eq!(open(&disk).err().map(|error| error.code()), Some("io"), "{file}");
+        open(&disk).expect("it opens with a descriptor");
+    }
+}
+
 /// The log was overwritten with a copy of another one, and a batch holds only the start of a record.
 #[test]
 fn part_of_a_record_is_sent_only_from_its_own_position() {

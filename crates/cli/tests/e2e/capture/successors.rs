@@ -5,7 +5,7 @@ use super::gate::Gated;
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
-use crate::content::{stock, stock_write};
+use crate::content::{SHELL, stock, stock_write};
 use crate::fixture::{ProcessOutput, copy_folder, program, signal, wait_for};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -524,4 +524,22 @@ fn folder_that_takes_the_name_of_a_new_database_stops_nothing() {
     }
     confirm(&gated);
     gated.capture.stop();
+}
+
+/// Regression: every start failed with `in_use`, because the file was not empty until its journal was rolled back.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_follows_a_kill_during_the_first_transaction_of_a_successor() {
+    const IMPORT: &str = "PRAGMA cache_size = 2; BEGIN; CREATE TABLE large AS SELECT randomblob(200000)";
+    for flags in ["", "--adopt", "--files"] {
+        let place = Place::new(Kind::Folder);
+        create(&place, "data/main.db", 1);
+        create(&place, "data/tenant.db", 7);
+        place.run(&format!("protect URL data/ {flags} -- true")).ok();
+        fs::remove_file(place.path("data/tenant.db")).unwrap();
+        let mut shell = program(SHELL);
+        shell.arg(place.path("data/tenant.db")).args([IMPORT, ".system kill -9 $PPID"]).status().unwrap();
+        assert!(place.path("data/tenant.db").metadata().unwrap().len() > 0);
+        assert_eq!(place.sql(&format!("URL data/ {flags}"), "data/tenant.db", ROWS).ok(), "7\n", "{flags}");
+    }
 }

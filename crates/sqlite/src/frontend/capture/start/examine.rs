@@ -16,6 +16,7 @@ use crate::frontend::capture::mirror::stage::Stage;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::recovery;
+use crate::frontend::capture::source::Source;
 use crate::local::bind::BindError;
 use crate::local::bind::existing::FileGeometry;
 use crate::local::engine::integrity::PageScan;
@@ -23,6 +24,7 @@ use crate::remote::repair::SCHEMA_COOKIE;
 use highwater_client::code::{Code, Coded as _};
 use highwater_disk::OpenMode;
 use std::io;
+use std::sync::Arc;
 
 const CHANGE_COUNTER: usize = 24;
 
@@ -41,6 +43,8 @@ pub(super) struct Examination {
     pub facts: Facts,
     /// `None` if the source is missing or unreadable.
     pub image: Option<Image>,
+    /// The file that was read, even if it holds no commit.
+    pub source: Option<Arc<Source>>,
     /// `None` also if it has another page size.
     pub difference: Option<Difference>,
     pub past: Past,
@@ -88,6 +92,7 @@ impl Examination {
         let mut this = Self {
             facts: Facts::basic(context, stream, MirrorState::Usable),
             image: None,
+            source: None,
             difference: None,
             past: Past::default(),
             error: None,
@@ -135,6 +140,7 @@ impl Examination {
 
     fn take_image(&mut self, context: &Context, meta: &Meta, reads: Reads) -> Result<Option<Image>> {
         let Some(source) = recovery::open_at_start(context)? else { return Ok(None) };
+        self.source = Some(source.clone());
         let base = mirror::closed_base(context, meta)?;
         if reads == Reads::UnlessClosed {
             let closed = source.assume_logged(|view| {

@@ -96,7 +96,10 @@ fn warn_of_earlier_pages(context: &Context, found: &Examination) {
 fn replace(context: &Context, meta: &Meta, found: &Examination, keep: Option<Reason>) -> Result<Plan> {
     let holds_nothing_else = matches!(found.facts.file, File::Missing | File::Behind);
     assert!(keep.is_some() || holds_nothing_else, "a file is dropped only if the stream has it: {:?}", found.facts);
-    let is_closed = found.image.as_ref().map_or(Ok(true), |image| recovery::recover(context, &image.source))?;
+    // A file whose first transaction was interrupted is empty only once that is rolled back.
+    let is_unfinished = found.facts.file == File::Missing && !context.is_source_empty();
+    let source = found.source.as_ref().filter(|_| found.image.is_some() || is_unfinished);
+    let is_closed = source.map_or(Ok(true), |source| recovery::recover(context, source))?;
     if !is_closed {
         return Err(install::in_use(context, meta));
     }

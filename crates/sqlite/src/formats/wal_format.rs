@@ -59,6 +59,11 @@ impl Frame {
     }
 }
 
+/// Whether a frame has neither a salt nor a checksum.
+pub(crate) fn is_blank(header: &[u8; FRAME_HEADER_BYTES]) -> bool {
+    header[8..] == [0; 16]
+}
+
 /// A position between two frames, with everything needed to check or write the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Chain {
@@ -137,7 +142,7 @@ impl Chain {
     /// that only the wal-index had.
     pub fn accept_published(&mut self, header: &[u8; FRAME_HEADER_BYTES], page: &[u8]) -> bool {
         let mut after_blank = Self { checksum: Checksum::default(), ..*self };
-        let is_unchecked = header[8..] == [0; 16] || (*self == after_blank && header[8..16] == self.salt);
+        let is_unchecked = is_blank(header) || (*self == after_blank && header[8..16] == self.salt);
         let is_valid = self.accept(header, page) || after_blank.accept(header, page);
         self.checksum = Checksum::at_end_of(header);
         is_valid || (is_unchecked && Frame::decode(header).page != 0)
@@ -151,6 +156,7 @@ impl Chain {
     pub fn transaction(mut self, read_at: ReadAt<'_>, accept: Accept) -> io::Result<Option<Transaction>> {
         let mut buffer = vec![0; self.frame_bytes()];
         let mut frames = BTreeMap::new();
+        let mut first_blank = None;
         while read_at(&mut buffer, self.offset())? == buffer.len() {
             let Some((header, page)) = buffer.split_first_chunk() else { break };
             if !accept(&mut self, header, page) {
@@ -158,8 +164,9 @@ impl Chain {
             }
             let Frame { page, pages_after } = Frame::decode(header);
             frames.insert(page, self.frames);
+            first_blank = first_blank.or(is_blank(header).then_some(self.frames));
             if pages_after != 0 {
-                return Ok(Some(Transaction { frames, pages_after, end: self }));
+                return Ok(Some(Transaction { frames, pages_after, end: self, first_blank }));
             }
         }
         Ok(None)
@@ -178,6 +185,8 @@ pub(crate) struct Transaction {
     pub frames: BTreeMap<u32, u32>,
     pub pages_after: u32,
     pub end: Chain,
+    /// The first frame that [is blank](is_blank). A recovery would end before it.
+    pub first_blank: Option<u32>,
 }
 
 impl Transaction {
@@ -195,9 +204,9 @@ impl Transaction {
 
     /// One transaction with the effect of both.
     pub fn merged_onto(self, earlier: Option<Self>) -> Self {
-        let Some(Self { mut frames, .. }) = earlier else { return self };
+        let Some(Self { mut frames, first_blank, .. }) = earlier else { return self };
         frames.extend(self.frames);
-        Self { frames, ..self }
+        Self { frames, first_blank: first_blank.or(self.first_blank), ..self }
     }
 }
 

@@ -1,6 +1,8 @@
 //! Tests `db exec --capture` on databases that stock SQLite writes.
 
 mod advice;
+#[cfg(target_os = "linux")]
+mod blank_frames;
 mod bucket_disks;
 mod buckets;
 #[cfg(target_os = "linux")]

@@ -39,6 +39,9 @@ const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothi
     given. Without one, it replicates the file if its structure is intact";
 const WAL_DELETED: &str = ", while it was still needed. Do not delete one that a crash has left, because it holds \
     commits. SQLite itself deletes that of a program which has lost its locks by copying its own open database file";
+const COMMITS_DROPPED: &str = "is no longer captured, because SQLite has dropped commits from its -wal after a crash. Old \
+    versions write a large transaction without checksums after ROLLBACK TO, so upgrade SQLite. The stream has those \
+    commits. Behind a gate, the next start restores them and sets the file aside";
 
 /// Why the worker's thread has ended.
 pub(crate) enum Exit {
@@ -412,6 +415,9 @@ impl Worker {
 
     fn require_in_place(&self) -> Result<()> {
         let Some(ending) = self.ending() else { return Ok(()) };
+        if self.source.as_ref().is_some_and(|source| source.reader().has_dropped_commits) {
+            return Err(self.context.error(Code::FileReplaced, COMMITS_DROPPED));
+        }
         let is_wal = ending == Ending::WalLost;
         let path = self.context.source.sidecar(if is_wal { "-wal" } else { "" });
         let text = format!(

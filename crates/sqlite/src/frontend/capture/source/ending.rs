@@ -53,7 +53,7 @@ impl Reader {
     pub fn awaits_replacement(&self) -> bool {
         // A descriptor alone is no connection, since a child inherits it. A commit through it sets `was_reopened`.
         let is_attached = self.wals().any(|wal| wal.is_attached().unwrap_or(true));
-        self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !is_attached
+        self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !self.has_dropped_commits && !is_attached
     }
 
     fn is_wal_open(&self) -> io::Result<bool> {

@@ -3,6 +3,7 @@
 //! `reader` keeps the `state` up to date from events, a `wal` and a `journal`. A `comparison` reads a committed state
 //! when frames alone cannot continue. Every system call goes through [`Files`].
 
+mod blank_frame;
 mod comparison;
 mod deleted;
 mod elsewhere;

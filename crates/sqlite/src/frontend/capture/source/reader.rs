@@ -110,6 +110,8 @@ pub(crate) struct Reader {
     pub was_used: bool,
     /// A connection has followed the end.
     pub(super) was_reopened: bool,
+    /// SQLite's recovery has taken commits from the file, which has ended the capture.
+    pub has_dropped_commits: bool,
     /// The last file that has taken the name. Later events are that file's.
     pub successor: Option<Successor>,
     /// The count of commits when the file was found to have left its name.
@@ -157,6 +159,7 @@ impl Reader {
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
             was_reopened: false,
+            has_dropped_commits: false,
             successor: None,
             mark_at_departure: None,
             is_captured_elsewhere: false,
@@ -300,6 +303,7 @@ impl Reader {
         }
         let salt = wal.index.salt;
         action(wal, &mut Pass { files: &**files, database: &**database, state, span_bytes_max })?;
+        self.has_dropped_commits |= wal.has_dropped_commits;
         // After a reset, only the database file has the earlier frames.
         self.unsynced.database |= wal.index.salt != salt;
         Ok(())
@@ -417,7 +421,7 @@ impl Reader {
     fn assign_write(&mut self) -> bool {
         self.has_unjournaled_write |= self.may_shrink_from.is_none();
         match (&mut self.wal, &mut self.journal) {
-            (Some(wal), _) if wal.is_used => wal.activity.has_written_database = true,
+            (Some(wal), _) if wal.is_used => wal.note_database_write(),
             (_, Some(journal)) => {
                 journal.has_written = true;
                 journal.note_database_write();

@@ -24,7 +24,8 @@ pub(crate) enum Ending {
     Left { was_open: bool },
     /// The file is in place, but was emptied or holds another database.
     Overwritten { was_open: bool },
-    /// The `-wal` or the `-shm` was deleted with commits that the file lacks, or under a connection that goes on.
+    /// The `-wal` or the `-shm` was deleted with commits that the file lacks, or under a connection that goes on. Or
+    /// a recovery has dropped such commits.
     WalLost,
 }
 

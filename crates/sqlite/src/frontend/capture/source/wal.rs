@@ -3,6 +3,7 @@
 //! No lock keeps SQLite from resetting the file, which overwrites frames. The wal-index counts commits, and so shows
 //! whether any were lost.
 
+use super::blank_frame::{BlankFrame, Fate};
 use super::frames::Span;
 use super::index::{ATTACHED, CHECKPOINT, Index, WRITE};
 use super::state::{Changes, Ending, State, Stray};
@@ -79,6 +80,9 @@ pub(super) struct Wal {
     pub may_be_closing: bool,
     /// A recovery or a reset during this poll may have hidden commits that preceded it.
     pub is_overtaken: bool,
+    /// See [`Fate::Dropped`].
+    pub has_dropped_commits: bool,
+    blank_frame: Option<BlankFrame>,
     cursor: Option<Chain>,
     /// The wal-index's count of commits at the cursor, if that is known.
     count: Option<u32>,
@@ -130,10 +134,17 @@ impl Wal {
     pub fn note_database_close(&mut self) {
         self.activity.has_closed_database = true;
         self.has_closed_since_read = true;
+        self.blank_frame.iter_mut().for_each(|blank| blank.may_be_closed = true);
+    }
+
+    pub fn note_database_write(&mut self) {
+        self.activity.has_written_database = true;
+        self.blank_frame.iter_mut().for_each(|blank| blank.may_be_saved = true);
     }
 
     /// SQLite writes the `-shm` with a system call only to clear or extend it.
     pub fn note_index_write(&mut self) {
+        self.blank_frame.iter_mut().for_each(BlankFrame::note_index_write);
         if self.is_used || self.count != Some(0) {
             self.count = None;
             self.activity.has_rebuilt_index = true;
@@ -237,6 +248,7 @@ impl Wal {
             if index.end.is_none() && self.read_index()? != index {
                 continue;
             }
+            self.check_blank_frame(&*file, index, pass)?;
             let is_complete = self.advance(&file, index, start, after_checkpoint, pass)?;
             if is_complete {
                 self.index = index;
@@ -251,6 +263,19 @@ impl Wal {
                 return self.restart(&file, index, start, pass);
             }
         }
+    }
+
+    fn check_blank_frame(&mut self, file: &dyn Handle, index: Index, pass: &mut Pass<'_>) -> io::Result<()> {
+        let fate = self.blank_frame.as_mut().map_or(Ok(Fate::Published), |blank| blank.find_fate(file, index))?;
+        if fate != Fate::Published {
+            self.blank_frame = None;
+            self.needs_restart = true;
+        }
+        if fate == Fate::Dropped {
+            self.has_dropped_commits = true;
+            pass.state.end(Ending::WalLost);
+        }
+        Ok(())
     }
 
     /// Returns `false`, and changes nothing, if commits may be missing.
@@ -274,8 +299,13 @@ impl Wal {
         if is_unchanged && end.is_some() {
             return Ok(true);
         }
-        // A recovery can drop frames without checksums, and bring back those that a reset had discarded.
-        let has_dropped = index.salt == self.index.salt && is_indexed && index.frames() < self.index.frames();
+        // A recovery can drop damaged frames, and bring back those that a reset had discarded. The last read may have
+        // come while it ran.
+        let (earlier_salt, earlier_frames) = match self.cursor {
+            Some(cursor) if !self.index.is_built => (cursor.salt, cursor.frames),
+            _ => (self.index.salt, self.index.frames()),
+        };
+        let has_dropped = index.salt == earlier_salt && is_indexed && index.frames() < earlier_frames;
         let has_returned = !is_reset && first.is_some_and(|at| self.index.follows(at) && !index.follows(at));
         if has_dropped || has_returned || (index.is_built && !is_indexed && !is_unchanged) {
             return Ok(false);
@@ -305,7 +335,7 @@ impl Wal {
             _ => Proof::NoCheckpoint,
         };
         if let Some(old) = old {
-            self.accept(old, pass);
+            self.accept(old, index, pass)?;
         }
         if is_reset {
             self.cursor = start;
@@ -316,7 +346,7 @@ impl Wal {
             self.has_unsaved_commits = index.attempted < index.frames()
                 && !after_checkpoint
                 && (self.has_unsaved_commits || pass.database.other_lock(SHARED)? != Access::Exclusive);
-            self.accept(new, pass);
+            self.accept(new, index, pass)?;
         }
         if is_indexed {
             self.has_closed_since_read = false;
@@ -346,19 +376,30 @@ impl Wal {
         if let Some((first, end)) = start.zip(index.end)
             && let Some(span) = Span::read(file.clone(), first, end, 0)?
         {
-            self.accept(span, pass);
+            self.accept(span, index, pass)?;
         }
         self.count = (index.is_built && index.end == self.all.as_ref().and(self.cursor)).then_some(index.commits);
         Ok(())
     }
 
-    fn accept(&mut self, span: Span, pass: &mut Pass<'_>) {
+    fn accept(&mut self, span: Span, index: Index, pass: &mut Pass<'_>) -> io::Result<()> {
         for transaction in &span.transactions {
+            if let (None, Some(number)) = (&self.blank_frame, transaction.first_blank) {
+                self.blank_frame = Some(BlankFrame {
+                    salt: transaction.end.salt,
+                    number,
+                    follows_commit: self.all.is_some(),
+                    may_be_saved: index.attempted >= number,
+                    may_be_closed: !self.is_attached()?,
+                    may_be_recovered: false,
+                });
+            }
             self.all = Some(transaction.clone().merged_onto(self.all.take()));
         }
         self.cursor = Some(span.end);
         self.is_used = true;
         pass.state.push(span);
+        Ok(())
     }
 
     /// Reads the commits that a recovery would find, unless a connection's wal-index says that they do not count.
@@ -419,7 +460,7 @@ impl Wal {
         self.count = None;
         match Span::read(file.clone(), cursor, found.end, pass.span_bytes_max)? {
             Some(span) if Chain::read(&*file, found.end.frames).ok().flatten() == Some(found.end) => {
-                self.accept(span, pass)
+                self.accept(span, index, pass)?;
             }
             _ => self.is_overtaken = true,
         }

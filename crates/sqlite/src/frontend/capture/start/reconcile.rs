@@ -169,15 +169,28 @@ fn raise_cookie(context: &Context, image: &Image) -> Result<bool> {
     }
 }
 
+/// Checkpoints a closed source if the program's first connection would drop commits. Returns whether it did.
+fn save_blank_frames(context: &Context, image: &Image) -> bool {
+    let has_blank_frame = image.snapshot.view.wal.as_ref().is_some_and(|(_, commits)| commits.first_blank.is_some());
+    // After a failure, the reader notices if they are dropped.
+    has_blank_frame && recovery::recover(context, &image.source).unwrap_or(false)
+}
+
 /// Carries out the plan, and returns the source as of the mirror's last commit.
 pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, plan: Plan) -> Result<Image> {
+    let deleted = || context.error(Code::FileReplaced, "was deleted during the start");
     let (image, difference) = match plan {
+        Plan::Continue(image, _) if save_blank_frames(context, &image) => {
+            drop(image);
+            let image = mirror.compare(&context.open_source()?.ok_or_else(deleted)?)?.ok_or_else(deleted)?;
+            let difference = image.difference()?;
+            (image, difference)
+        }
         Plan::Continue(image, difference) => (*image, difference),
         Plan::Replace(replacement) => {
             let meta = mirror.engine.meta().clone();
             let copy = install::replace_source(context, &meta, &replacement)?;
             // A sidecar's application may have opened it already.
-            let deleted = || context.error(Code::FileReplaced, "was deleted while it was restored");
             let source = context.open_source()?.ok_or_else(deleted)?;
             let base = mirror.base();
             let untouched = source.assume_logged(|view| {

@@ -405,3 +405,24 @@ fn write_whose_event_is_late_is_not_stored_after_a_stall() {
 fn commit_of_a_killed_writer_is_seen_during_its_recovery() {
     simulate(16_262, &[Mode::PrivateWal, Mode::Wal]);
 }
+
+/// Regression: after a poll during the recovery, capture waited for the `-wal` to reach its old length.
+#[test]
+fn commit_after_a_recovery_that_has_dropped_frames_is_seen() {
+    let mut run = Run::new(1, Mode::Wal);
+    run.act(&[Action::Commit]);
+    let second_commit = run.kernel.world().disk.bytes(Part::Wal).len();
+    run.act(&[Action::Commit; 5]);
+    run.confirm();
+    {
+        let world = &mut *run.kernel.world();
+        world.disk.inode(Part::Wal).bytes[second_commit + bytes::FRAME - 1] ^= 1;
+        world.program.die(&mut world.disk);
+        world.run_until(|_| false);
+    }
+    Run::act_until(&run.kernel, Action::Open(Mode::Wal), |step| matches!(step, Step::Publish(_)));
+    run.source.reader().poll(Depth::Quick).unwrap();
+    run.kernel.world().run_until(|_| false);
+    run.act(&[Action::Commit]);
+    run.confirm();
+}

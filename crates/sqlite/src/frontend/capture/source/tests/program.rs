@@ -253,7 +253,7 @@ impl Program {
         }
     }
 
-    fn die(&mut self, disk: &mut Disk) {
+    pub fn die(&mut self, disk: &mut Disk) {
         disk.trace.push("KILL".into());
         self.kills += 1;
         self.connection = None;

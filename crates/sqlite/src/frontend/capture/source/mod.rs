@@ -57,7 +57,10 @@ pub(crate) enum ReadError {
          exclusive locking, use a journal mode other than MEMORY and OFF, or leave a cache out with --exclude"
     )]
     Locked,
-    #[error("its -wal has a commit without checksums, which can be read only after a checkpoint")]
+    #[error(
+        "its -wal has a commit without checksums, which can be read only after PRAGMA wal_checkpoint(TRUNCATE). Old \
+         versions of SQLite write one after ROLLBACK TO, so upgrade SQLite or turn off exclusive locking"
+    )]
     NoChecksums,
     #[error("its transaction across several databases is unfinished. After a crash, open it with sqlite3")]
     Undecided,

@@ -156,12 +156,12 @@ impl Inventory {
         if has_no_member && of_files.is_none() {
             inventory.condition = Some(format!("--exclude leaves out every database in {}", directory.display()));
         }
-        let is_download = |file: &PathBuf| {
+        let is_unfinished = |file: &PathBuf| {
             let awaits_capture = is_left_out(file) == Some(false) && !inventory.replicated.contains(file);
-            awaits_capture && UnfinishedCopy::find(file, None).is_some()
+            awaits_capture && (capture::awaits_first_commit(file) || UnfinishedCopy::find(file, None).is_some())
         };
-        let downloads = found.databases.extract_if(.., is_download);
-        found.uncovered.extend(downloads.map(|file| (file, Uncovered::Incomplete)));
+        let unfinished = found.databases.extract_if(.., is_unfinished);
+        found.uncovered.extend(unfinished.map(|file| (file, Uncovered::Incomplete)));
         let databases = found.databases.into_iter().map(|file| (file, Uncovered::NoStream));
         for (path, mut reason) in found.uncovered.into_iter().chain(databases) {
             match is_left_out(&path) {

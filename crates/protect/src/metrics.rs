@@ -89,8 +89,12 @@ struct Summary {
 
 impl Summary {
     fn of(captures: &Captures, waits: &Waits) -> Self {
-        let (list, view) = (captures.list(), captures.view());
+        let (mut list, view) = (captures.list(), captures.view());
         let mut summary = Self { databases: list.len(), asleep: view.asleep, ..Self::default() };
+        // Like an empty file of the directory, it is not a database yet.
+        list.retain(|it| {
+            !(it.name.is_in_directory() && it.capture.has_no_commit() && it.capture.health().cause.is_none())
+        });
         (summary.files, summary.pending_files) = captures.files.as_ref().map(Running::counts).unwrap_or_default();
         if let Some(failure) = view.failure.or(view.postponed) {
             summary.add(Condition::of(&failure));

@@ -100,9 +100,11 @@ impl Undo {
         Ok(Some(Self { page_size: first.page_size, pages: first.pages, offsets, has_super_journal }))
     }
 
-    /// Whether it is the journal of a database's first transaction, which has not committed.
-    pub fn empties_database(journal: &dyn File) -> io::Result<bool> {
-        Ok(Header::read(journal, 0)?.is_some_and(|first| first.pages == 0) && !has_super_journal(journal)?)
+    /// Whether it is the journal of a database's first transaction, which has not committed. One across several
+    /// databases commits once its super-journal no longer `exists`.
+    pub fn empties_database(journal: &dyn File, exists: impl FnOnce(&[u8]) -> bool) -> io::Result<bool> {
+        let is_first = Header::read(journal, 0)?.is_some_and(|first| first.pages == 0);
+        Ok(is_first && (!has_super_journal(journal)? || super_journal(journal)?.is_some_and(|path| exists(&path))))
     }
 }
 

@@ -3,7 +3,7 @@
 // directory is created, and files below one cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced.
 // While the file THREAD_FLAG exists, no thread starts. KILL_AT_OBJECT=N kills it before its Nth write to a `file://`
 // bucket. While the file HANG_FLAG exists, writes to such a bucket hang. While the file COPY_FLAG exists, those to a
-// mirror do.
+// mirror do. KILL_AT_COMMIT kills it before it deletes a journal or a super-journal.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -25,7 +25,12 @@ static int counted(int result) {
 }
 
 int rename(const char *from, const char *to) { return counted(REAL(rename)(from, to)); }
-int unlink(const char *path) { return counted(REAL(unlink)(path)); }
+
+int unlink(const char *path) {
+    if (getenv("KILL_AT_COMMIT") && (strstr(path, "-journal") || strstr(path, "-mj"))) kill(getpid(), SIGKILL);
+    return counted(REAL(unlink)(path));
+}
+
 int linkat(int a, const char *from, int b, const char *to, int flags) { return counted(REAL(linkat)(a, from, b, to, flags)); }
 
 static int has_name(int file, const char *name) {

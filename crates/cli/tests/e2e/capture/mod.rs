@@ -18,6 +18,8 @@ mod everyday;
 mod evidence;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod files;
+#[cfg(target_os = "linux")]
+mod first_transactions;
 mod forms;
 mod full_disks;
 mod gate;

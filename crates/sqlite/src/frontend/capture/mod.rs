@@ -76,5 +76,5 @@ pub use start::Started;
 pub use start::stream::holds_database;
 pub use status::status;
 pub use stream_end::StreamEnd;
-pub use unfinished::{UnfinishedCopy, has_copier, has_writer, may_have_transaction};
+pub use unfinished::{UnfinishedCopy, awaits_first_commit, has_copier, has_writer, may_have_transaction};
 pub use writer::{Findings, RollbackRecord, WriterRecord, WriterStream};

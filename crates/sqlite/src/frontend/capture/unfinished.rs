@@ -1,15 +1,20 @@
-//! Recognizes a database that is being copied into a file of its final size, which has a header long before it is whole.
+//! Recognizes files that have a database's header and no commit: a copy into a file of its final size, and a first
+//! transaction.
 
 use super::platform::os::{Access, EXCLUSIVE, LockFile};
 use super::platform::processes;
 use crate::formats::btree::unwritten::{self, Unwritten};
 use crate::formats::first_page::{HEADER_BYTES, writer_version};
+use crate::formats::journal_format::Undo;
 use crate::formats::layout::Layout;
 use crate::formats::record::is_zero;
 use crate::formats::reserved::is_encrypted;
 use crate::formats::types::PageNumber;
 use crate::local::bind::existing::read_shape;
+use highwater_disk::{Disk as _, OpenMode, OsDisk};
+use std::ffi::OsStr;
 use std::io;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
@@ -39,6 +44,15 @@ impl UnfinishedCopy {
         // A transaction that has begun meanwhile can make a file look like anything.
         (!is_in_use(file, &open)).then_some(Self { blank_page })
     }
+}
+
+/// Whether its first transaction is still running, or was interrupted, so that a recovery would empty the file.
+#[must_use]
+pub fn awaits_first_commit(file: &Path) -> bool {
+    let journal = Layout::of(file).sidecar("-journal");
+    let exists = |path: &[u8]| Path::new(OsStr::from_bytes(path)).exists();
+    let is_first = || Undo::empties_database(&*OsDisk::default().open(&journal, OpenMode::Read)?, exists);
+    journal.is_file() && is_first().unwrap_or(false)
 }
 
 /// Whether a descriptor or a mapping that can write the file is known to be open.

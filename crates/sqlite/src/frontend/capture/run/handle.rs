@@ -4,7 +4,6 @@ use super::queue::{Queue, Shared};
 use super::succession;
 use super::thread::Thread;
 use super::worker::Worker;
-use crate::formats::journal_format::Undo;
 use crate::frontend::capture::advice;
 use crate::frontend::capture::context::{Context, Options, Result};
 use crate::frontend::capture::decide::hold::{Decision, Hold, Progress};
@@ -17,6 +16,7 @@ use crate::frontend::capture::options::Retention;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Setup;
 use crate::frontend::capture::start::Started;
+use crate::frontend::capture::unfinished::awaits_first_commit;
 use crate::frontend::capture::unused_binding;
 use crate::local::bind::bound_to;
 use crate::remote::replicator::errors::cause_suffix;
@@ -24,7 +24,7 @@ use crate::remote::replicator::threads::Pool;
 use crate::sys::guard::lock;
 use highwater_base::Millis;
 use highwater_client::code::Code;
-use highwater_disk::{File, OpenMode};
+use highwater_disk::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -351,21 +351,21 @@ impl Capture {
 
     fn issue_ticket(&self, queue: &mut Queue) -> u64 {
         queue.has_issued_ticket = true;
-        if self.shared.mirror.get().is_none() && self.has_no_commit() { 0 } else { queue.ticket() }
+        if self.has_no_commit() { 0 } else { queue.ticket() }
     }
 
-    fn has_no_commit(&self) -> bool {
+    /// Whether its file has never had a commit, so that no restore can lack one.
+    #[must_use]
+    pub fn has_no_commit(&self) -> bool {
+        if self.shared.mirror.get().is_some() {
+            return false;
+        }
         let context = &self.context;
         // A file that was found and is gone may have been renamed, with its commits.
         let has_vanished = context.root().is_some() && !context.source.database.exists();
-        let awaits_first_commit = || {
-            let journal = context.source.sidecar("-journal");
-            let is_first = || Undo::empties_database(&*context.disk.open(&journal, OpenMode::Read)?);
-            journal.is_file() && is_first().unwrap_or(false)
-        };
         !has_vanished
             && !context.is_blank.load(Ordering::SeqCst)
-            && (context.is_source_empty() || awaits_first_commit())
+            && (context.is_source_empty() || awaits_first_commit(&context.source.database))
     }
 
     /// Waits until the stream has the ticket's commits. Returns `false` after `timeout` without progress, or if

@@ -152,6 +152,7 @@ impl Captures {
     fn step(&self, input: Input<Arc<Database>>) -> Decision<Arc<Database>> {
         let mut driver = self.driver.locked();
         let revision = driver.machine.revision();
+        let precedes_examination = matches!(input, Input::Joined(..));
         let decision = driver.step(self.started.elapsed().as_millis() as u64, input);
         if let Some(files) = self.files.as_ref()
             && driver.machine.revision() != revision
@@ -173,6 +174,8 @@ impl Captures {
             Some(error) if self.view.locked().postponed.is_none() => log!("{error}"),
             // It may have the rows of a replaced database, whose stream must keep them until it has joined.
             Some(_) => {}
+            // So may a database that the start has left to the first examination.
+            None if precedes_examination => {}
             None => self.registry.rotations.settle(|| self.list()),
         }
         let gap = driver.tree.as_ref().and_then(|tree| tree.gaps().next());

@@ -256,6 +256,11 @@ impl Launcher {
         (Launch { name, has_stopped, guard }, options, setup)
     }
 
+    /// Makes the database of this name wait for those that may have the rows which it replaces.
+    pub fn replacement_guard(&self, name: &Named) -> Arc<dyn ReplacementGuard> {
+        Arc::new(Turn { registry: Arc::downgrade(&self.registry), name: name.relative.clone() })
+    }
+
     pub fn complete(&self, launch: Launch, capture: Capture) -> Arc<Database> {
         let Launch { name, has_stopped, guard } = launch;
         match &self.directory {
@@ -311,9 +316,8 @@ impl Host for Launcher {
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
         self.registry.rotations.note_join(&name.relative, replaces_database);
-        let turn = Turn { registry: Arc::downgrade(&self.registry), name: name.relative.clone() };
         let (launch, options, mut setup) = self.prepare(name, is_listed);
-        setup.replacement_guard = Some(Arc::new(turn));
+        setup.replacement_guard = Some(self.replacement_guard(&launch.name));
         self.leftovers.remove_now(file);
         let database = match Capture::start_new(&launch.name.url, file, options, setup) {
             Err(_) if !file.is_file() => return Ok(None),

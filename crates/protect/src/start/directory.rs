@@ -57,6 +57,11 @@ fn is_unseen(file: &Path) -> bool {
     !has_stream(&OsFiles::default(), file) && DirectoryRecord::load(file).is_none()
 }
 
+/// Whether a run has seen this database leave another name.
+fn has_old_name(file: &Path) -> bool {
+    DirectoryRecord::load(file).is_some_and(|record| !record.renamed_from.is_empty())
+}
+
 /// Ends the captures of the databases whose deletion has become certain during this start. It removes those that were
 /// `absent` before. The others are set aside like any outdated file.
 fn drop_deleted(start: &Start<'_>, is_deleted: impl Fn(&Path) -> bool, absent: &BTreeSet<PathBuf>) -> Result<()> {
@@ -111,7 +116,11 @@ impl DirectoryStart<'_> {
         }
         // A database that no run has seen may be an old copy. Only `--gate-max-wait` runs the program on that at once.
         let waits_for_unseen = start.config.gate.max_wait.is_none() && found.databases.iter().any(|it| is_unseen(it));
-        let must_wait = found.captured.is_empty() || waits_for_unseen;
+        // A database that was renamed in this outage has no mirror yet.
+        let has_unsent_member = !remembered.had_files_at(url)
+            && found.databases.iter().any(|it| !found.captured.contains(it) && has_old_name(it));
+        let has_run_here = !found.captured.is_empty() || has_unsent_member;
+        let must_wait = !has_run_here || waits_for_unseen;
         let timeout = if must_wait { start.config.options.timeout } else { Duration::ZERO };
         let has_hung = &directory.ownership.has_hung;
         let listed = if has_hung.load(SeqCst) && !found.captured.is_empty() && !remembered.needs_store(&found.captured)
@@ -124,7 +133,7 @@ impl DirectoryStart<'_> {
         let listed = match listed {
             Ok(listed) => Some(listed),
             // Without an earlier start here, the program would begin without its databases.
-            Err(error) if error.is_outage() && !found.captured.is_empty() => {
+            Err(error) if error.is_outage() && has_run_here => {
                 log!("warning: databases that only the server or bucket has are not restored: {error}");
                 None
             }
@@ -233,7 +242,9 @@ impl DirectoryStart<'_> {
             Ok(())
         })?;
 
+        let joins_later = has_unsent_member && !is_listed;
         if !start.databases().iter().any(|database| database.name.is_in_directory())
+            && !joins_later
             && !self.files.as_ref().is_some_and(Opening::has_stored_files)
             && let Some(objection) = empty::objection(start.catalog, start.config, (url, &directory.root), false)?
         {

@@ -32,8 +32,11 @@ use directory::DirectoryStart;
 use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
 use highwater_parallel::Jobs;
-use highwater_sqlite::capture::{DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload};
+use highwater_sqlite::capture::{
+    DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload, is_unlogged_successor,
+};
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use summary::Summary;
@@ -175,12 +178,13 @@ impl Start<'_> {
         before_claims: impl FnOnce(&[&PendingStart]) -> Result<()>,
     ) -> Result<()> {
         let starts_asleep = planned.len() > AWAKE_MAX;
+        let successors = self.find_unsent_successors(&planned);
         let is_refused = AtomicBool::new(false);
         let decided = Jobs::new(WORKING_MAX, planned).map(|it| {
             if is_refused.load(Ordering::SeqCst) {
                 return None;
             }
-            let decided = self.decide(it, starts_asleep);
+            let decided = self.decide(it, starts_asleep, &successors);
             is_refused.fetch_or(decided.is_err(), Ordering::SeqCst);
             Some(decided)
         });
@@ -208,7 +212,20 @@ impl Start<'_> {
         failure.or_else(refusal).map_or(Ok(()), Err)
     }
 
-    fn decide(&self, planned: Planned, starts_asleep: bool) -> Result<(Launch, PendingStart)> {
+    /// The files that have taken a database's name in the last run, which has not replicated them. A catalog orders
+    /// their commits by itself.
+    fn find_unsent_successors(&self, planned: &[Planned]) -> BTreeSet<PathBuf> {
+        let members = planned.iter().map(|it| &it.name).filter(|name| name.is_in_directory());
+        let has_catalog = self.launcher.registry.files.get().is_some();
+        members.map(|name| &name.file).filter(|file| !has_catalog && is_unlogged_successor(file)).cloned().collect()
+    }
+
+    fn decide(
+        &self,
+        planned: Planned,
+        starts_asleep: bool,
+        successors: &BTreeSet<PathBuf>,
+    ) -> Result<(Launch, PendingStart)> {
         let Planned { name, objection, is_listed, is_successor, is_outdated, wrote_last } = planned;
         self.make_room_for_adoption(&name);
         let (launch, mut options, mut setup) = self.launcher.prepare(name, is_listed);
@@ -218,10 +235,18 @@ impl Start<'_> {
         let name = &launch.name;
         setup.skips_missing = name.is_in_directory() || objection.is_some();
         setup.starts_asleep = name.is_in_directory() && starts_asleep;
+        let rotations = &self.launcher.registry.rotations;
+        if successors.contains(&name.file) {
+            rotations.note_join(&name.relative, true);
+            setup.replacement_guard = Some(self.launcher.replacement_guard(name));
+        }
         let pending = PendingStart::decide(&name.url, &name.file, options, setup)
             .map_err(|error| self.advise(name, error.into()))?;
         if pending.exists() {
             let is_transfer = awaits_first_upload(&name.file);
+            if is_transfer && name.is_in_directory() && !successors.is_empty() {
+                rotations.note_join(&name.relative, false);
+            }
             name.ownership.add_database(&name.relative, is_transfer);
             // A rollback of that directory would take it for a later database, and delete it.
             if is_transfer

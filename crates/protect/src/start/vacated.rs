@@ -10,10 +10,11 @@ use crate::tree::walk::Found;
 use crate::tree::{Tree, Uncovered, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, has_only_outdated_mirror, is_unlogged_successor,
-    key_flag, quoted, record_reused_name,
+    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, delete_outdated_copy, has_only_outdated_mirror,
+    is_unlogged_successor, key_flag, quoted, record_reused_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// Removes the old names of renamed databases from `files`. Whatever has taken such a name since is examined as if the
@@ -54,7 +55,11 @@ fn vacate(file: &Path, end: StreamEnd, directory: &Directory, options: &Options)
     if is_unlogged_successor(file) {
         return true;
     }
-    let is_deleted = delete_outdated(file, end, options.clone()).unwrap_or(false);
+    // The other databases of a copied directory are brought up to date, so the old name must not stay beside the new.
+    let roots = DirectoryRecord::load(file).and_then(|record| record.root_inode).zip(directory.root.metadata().ok());
+    let is_in_copy = roots.is_some_and(|(recorded, root)| recorded != root.ino());
+    let delete = if is_in_copy { delete_outdated_copy } else { delete_outdated };
+    let is_deleted = delete(file, end, options.clone()).unwrap_or(false);
     if is_deleted {
         UnusedFolder::remove_beside(file);
         directory.remove_empty_folders_above(file);
@@ -70,8 +75,12 @@ pub(super) fn resume_renames(
     directory: &Directory,
     launcher: &Launcher,
 ) -> Result<()> {
+    let mut latest = BTreeMap::<String, StreamEnd>::new();
     for file in databases {
         let mut old_names = DirectoryRecord::load(file).map(|record| record.renamed_from).unwrap_or_default();
+        // Several databases may have left one name, and only the last rename counts.
+        old_names.retain(|name, end| !latest.get(name).is_some_and(|later| later.covers(end)));
+        latest.extend(old_names.clone());
         if let Some(recorded) = &mut recorded {
             old_names.retain(|name, end| !recorded.get(name).is_some_and(|entry| entry.covers(end)));
             old_names = still_vacated(&directory.ownership.url, &old_names, |_| true, &launcher.options)?;

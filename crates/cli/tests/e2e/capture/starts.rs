@@ -41,13 +41,17 @@ fn new_database_is_left_to_the_application() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn hot_journal_is_rolled_back_before_the_switch_to_wal() {
+fn hot_journal_is_rolled_back_before_the_program_starts() {
     let site = Site::empty();
     stock_write(&site.file, CREATE);
     let spill = "PRAGMA cache_size = 1; BEGIN; UPDATE t SET n = 9; INSERT INTO t VALUES (zeroblob(200000))";
     ProcessOutput::of(program(SHELL).args([text(&site.file), spill, ".system kill -9 $PPID"]), b"");
     assert!(site.path("app.db-journal").exists());
-    site.capture(&[]).stop();
+    let capture = site.capture(&[]);
+    // A read-only connection cannot do that.
+    let read = ProcessOutput::of(program(SHELL).args(["-readonly", text(&site.file), ROWS]), b"");
+    assert_eq!(read.ok(), "1\n");
+    capture.stop();
     assert_eq!(site.restored(ROWS), "1");
 }
 

@@ -367,7 +367,7 @@ fn rename_during_an_outage_outlasts_a_kill() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn old_name_returns_with_a_rollback_or_with_a_copy_of_the_directory() {
+fn old_name_returns_with_a_rollback_but_not_with_a_copy_of_the_directory() {
     for is_rollback in [true, false] {
         let place = Place::new(Kind::Folder);
         create(&place, STAGED, 7);
@@ -381,7 +381,8 @@ fn old_name_returns_with_a_rollback_or_with_a_copy_of_the_directory() {
             place.run(&format!("db rollback URL --yes --at {}", history["last"]["time"])).ok();
         }
         place.run("protect URL elsewhere/ -- true").ok();
-        assert_eq!(databases(&place, "elsewhere"), ["app.db 7", "staged.db 7"], "rollback: {is_rollback}");
+        let expected: &[&str] = if is_rollback { &["app.db 7", "staged.db 7"] } else { &["app.db 7"] };
+        assert_eq!(databases(&place, "elsewhere"), expected);
     }
 }
 
@@ -488,5 +489,81 @@ fn open_database_that_is_renamed_without_its_wal_keeps_its_old_name() {
     for folder in ["data", "elsewhere"] {
         place.run(&format!("protect URL {folder}/ -- true")).ok();
         assert_eq!(stock(&place.path(folder).join("app.db"), ROWS), "1,2\n", "{folder}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_name_returns_with_a_copy_that_is_put_back_into_the_directory() {
+    let place = Place::new(Kind::Folder);
+    create(&place, STAGED, 7);
+    place.run("protect URL data/ -- true").ok();
+    copy_folder(&place.path("data"), &place.path("backup"));
+    place.run(&format!("protect URL data/ -- /bin/mv {STAGED} {LIVE}")).ok();
+    for name in ["staged.db", "staged.db-capture"] {
+        rename(&place, &format!("backup/{name}"), &format!("data/{name}"));
+    }
+    place.run("protect URL data/ -- true").ok();
+    assert_eq!(databases(&place, "data"), ["app.db 7", "staged.db 7"]);
+}
+
+/// Regression: the start took the first rename of that name for the last, or failed because no database had a mirror.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_outlasts_a_restart_in_its_outage() {
+    for is_second_rename in [false, true] {
+        let mut place = Place::new(Kind::Server);
+        create(&place, STAGED, 1);
+        let mut gated = place.gated("URL data/");
+        confirm(&gated);
+        if is_second_rename {
+            rename(&place, STAGED, "data/z.db");
+            confirm(&gated);
+            create(&place, STAGED, 7);
+            confirm(&gated);
+        }
+        place.set_down(true);
+        rename(&place, STAGED, LIVE);
+        gated.capture.wait_for("app.db to");
+        wait_for("the old name's end", || (!place.path("data/staged.db-capture").exists()).then_some(()));
+        drop(gated);
+        let gated = place.gated("URL data/");
+        place.set_down(false);
+        confirm(&gated);
+        drop(gated);
+        place.run("protect URL elsewhere/ -- true").ok();
+        let expected: &[&str] = if is_second_rename { &["app.db 7", "z.db 1"] } else { &["app.db 1"] };
+        assert_eq!(databases(&place, "elsewhere"), expected);
+    }
+}
+
+/// Regression: the new database replaced the old rows first, so that no name had them.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rotation_keeps_its_order_across_a_restart() {
+    for starts_in_outage in [true, false] {
+        let mut place = Place::new(Kind::Server);
+        create(&place, LIVE, 1);
+        stock_write(&place.path(LIVE), "CREATE TABLE large AS SELECT randomblob(500000)");
+        let mut gated = place.gated("URL data/");
+        confirm(&gated);
+        place.set_down(true);
+        unseen(&gated, || {
+            rename(&place, LIVE, "data/archive.db");
+            create(&place, LIVE, 7);
+        });
+        gated.capture.wait_for("archive.db to");
+        drop(gated);
+        place.link.holds_uploads.store(true, SeqCst);
+        let gated = starts_in_outage.then(|| place.gated("URL data/"));
+        place.set_down(false);
+        let gated = gated.unwrap_or_else(|| place.gated("URL data/"));
+        let client = respond(&gated);
+        // Long enough for the retry of an upload that does not wait.
+        std::thread::sleep(Duration::from_secs(4));
+        assert_eq!(place.restored("URL/app.db"), "1", "{starts_in_outage}");
+        place.link.holds_uploads.store(false, SeqCst);
+        assert_eq!(line(&client), Ok("saved\n".to_owned()));
+        assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
     }
 }

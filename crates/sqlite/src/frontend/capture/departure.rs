@@ -76,12 +76,20 @@ pub fn discard_moved_mirror(file: &Path, options: Options) -> Result<(), Capture
 /// # Errors
 /// The file or its mirror cannot be read or deleted.
 pub fn delete_outdated(file: &Path, end: StreamEnd, options: Options) -> Result<bool, CaptureError> {
+    let context = Context::new(file, options.clone());
+    // An operator who has put a copy there wants the name back.
+    let is_original = State::load(&context)?.source == context.file_in_place();
+    if is_original { delete_outdated_copy(file, end, options) } else { Ok(false) }
+}
+
+/// The same for a file that was copied together with its whole directory.
+/// # Errors
+/// As [`delete_outdated`].
+pub fn delete_outdated_copy(file: &Path, end: StreamEnd, options: Options) -> Result<bool, CaptureError> {
     let context = Context::new(file, options);
     let _lock = context.lock()?;
     let meta = mirror::recover(&context)?;
-    // An operator who has put a copy there wants the name back.
-    let is_original = State::load(&context)?.source == context.file_in_place();
-    if !is_sent_up_to(&meta, end) || !is_original || context.options.adopt {
+    if !is_sent_up_to(&meta, end) || context.options.adopt {
         return Ok(false);
     }
     let Plan::Continue(image, difference) = reconcile::plan_offline(&context, &meta)? else { return Ok(false) };

@@ -11,6 +11,7 @@ use crate::frontend::capture::mirror::image::{Difference, Image};
 use crate::frontend::capture::mirror::state::{State, modified_ns};
 use crate::frontend::capture::mirror::{self, Mirror};
 use crate::frontend::capture::recovery;
+use crate::local::engine::Ceiling;
 use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
 use crate::sys::words::counted;
 use highwater_client::code::{Class, Code, Coded as _};
@@ -169,18 +170,21 @@ fn raise_cookie(context: &Context, image: &Image) -> Result<bool> {
     }
 }
 
-/// Checkpoints a closed source if the program's first connection would drop commits. Returns whether it did.
-fn save_blank_frames(context: &Context, image: &Image) -> bool {
-    let has_blank_frame = image.snapshot.view.wal.as_ref().is_some_and(|(_, commits)| commits.first_blank.is_some());
-    // After a failure, the reader notices if they are dropped.
-    has_blank_frame && recovery::recover(context, &image.source).unwrap_or(false)
+/// Recovers a closed source if the program's first connection might not: it would drop blank frames, and cannot roll a
+/// journal back if it is read-only. Returns whether it did.
+fn recover_for_program(context: &Context, image: &Image) -> bool {
+    let view = &image.snapshot.view;
+    let has_blank_frame = view.wal.as_ref().is_some_and(|(_, commits)| commits.first_blank.is_some());
+    let needs_recovery = has_blank_frame || (view.has_hot_journal() && !context.leaves_alone());
+    // After a failure, the file is the program's to recover.
+    needs_recovery && recovery::recover(context, &image.source).unwrap_or(false)
 }
 
 /// Carries out the plan, and returns the source as of the mirror's last commit.
 pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, plan: Plan) -> Result<Image> {
     let deleted = || context.error(Code::FileReplaced, "was deleted during the start");
     let (image, difference) = match plan {
-        Plan::Continue(image, _) if save_blank_frames(context, &image) => {
+        Plan::Continue(image, _) if recover_for_program(context, &image) => {
             drop(image);
             let image = mirror.compare(&context.open_source()?.ok_or_else(deleted)?)?.ok_or_else(deleted)?;
             let difference = image.difference()?;
@@ -219,6 +223,11 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
     }
     state.save(context)?;
     let before = mirror.engine.last_lsn();
+    // The rows that the file replaces may be in no other stream yet.
+    if let Some(guard) = context.setup.as_ref().and_then(|setup| setup.replacement_guard.clone()) {
+        let is_open = Box::new(move || guard.awaited_bytes().is_none());
+        mirror.engine.ceiling.get_or_init(|| Ceiling { commit: before.into(), is_open });
+    }
     mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
     if !difference.pages.is_empty() {
         context.notice(format!(

@@ -21,7 +21,7 @@ use crate::words::warn_of_default_window;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     Capture, Condition, Event, FileGuard, Options, ReplacedFile, ReplacementGuard, Setup, StreamEnd, is_interference,
-    key_flag, quoted,
+    is_unlogged_successor, key_flag, quoted,
 };
 use highwater_sqlite::engine::Layout;
 use leaving::Left;
@@ -315,7 +315,8 @@ impl Host for Launcher {
         let name = directory.name(file)?;
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
-        self.registry.rotations.note_join(&name.relative, replaces_database);
+        // A start in an outage leaves a replacement of the last run to this one.
+        self.registry.rotations.note_join(&name.relative, replaces_database || is_unlogged_successor(file));
         let (launch, options, mut setup) = self.prepare(name, is_listed);
         setup.replacement_guard = Some(self.replacement_guard(&launch.name));
         self.leftovers.remove_now(file);

@@ -541,18 +541,26 @@ fn rename_outlasts_a_restart_in_its_outage() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rotation_keeps_its_order_across_a_restart() {
-    for starts_in_outage in [true, false] {
+    // An unsent commit keeps the old mirror in place.
+    for (starts_in_outage, has_unsent_commit) in [(true, true), (true, false), (false, false)] {
         let mut place = Place::new(Kind::Server);
         create(&place, LIVE, 1);
         stock_write(&place.path(LIVE), "CREATE TABLE large AS SELECT randomblob(500000)");
         let mut gated = place.gated("URL data/");
         confirm(&gated);
         place.set_down(true);
+        if has_unsent_commit {
+            stock_write(&place.path(LIVE), "PRAGMA user_version = 1");
+            drop(respond(&gated));
+            gated.capture.wait_for("the gate holds responses");
+        }
         unseen(&gated, || {
             rename(&place, LIVE, "data/archive.db");
             create(&place, LIVE, 7);
         });
         gated.capture.wait_for("archive.db to");
+        let has_mirror = || place.path("data/app.db-capture/mirror-highwater").exists();
+        wait_for("the old database's end", || (has_mirror() == has_unsent_commit).then_some(()));
         drop(gated);
         place.link.holds_uploads.store(true, SeqCst);
         let gated = starts_in_outage.then(|| place.gated("URL data/"));
@@ -561,7 +569,7 @@ fn rotation_keeps_its_order_across_a_restart() {
         let client = respond(&gated);
         // Long enough for the retry of an upload that does not wait.
         std::thread::sleep(Duration::from_secs(4));
-        assert_eq!(place.restored("URL/app.db"), "1", "{starts_in_outage}");
+        assert_eq!(place.restored("URL/app.db"), "1", "{starts_in_outage} {has_unsent_commit}");
         place.link.holds_uploads.store(false, SeqCst);
         assert_eq!(line(&client), Ok("saved\n".to_owned()));
         assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);

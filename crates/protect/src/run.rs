@@ -138,6 +138,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
 fn setup(config: &Config, directory: Option<&Directory>) -> Setup {
     let mut setup = Setup::default();
     setup.has_gate = !config.gate.routes.is_empty();
+    setup.starts_program = !config.command.is_empty();
     setup.outlasts_refusals = config.gate.max_wait.is_some();
     setup.is_required = config.target != Target::Exec;
     setup.usage = matches!(config.target, Target::Directory { .. }).then(Usage::default);

@@ -47,12 +47,29 @@ fn hot_journal_is_rolled_back_before_the_program_starts() {
     let spill = "PRAGMA cache_size = 1; BEGIN; UPDATE t SET n = 9; INSERT INTO t VALUES (zeroblob(200000))";
     ProcessOutput::of(program(SHELL).args([text(&site.file), spill, ".system kill -9 $PPID"]), b"");
     assert!(site.path("app.db-journal").exists());
-    let capture = site.capture(&[]);
-    // A read-only connection cannot do that.
-    let read = ProcessOutput::of(program(SHELL).args(["-readonly", text(&site.file), ROWS]), b"");
-    assert_eq!(read.ok(), "1\n");
-    capture.stop();
+    // A sidecar's program may be starting, and must not meet a lock.
+    site.capture(&[]).stop();
     assert_eq!(site.restored(ROWS), "1");
+    assert!(site.path("app.db-journal").exists());
+    // A read-only connection cannot roll it back.
+    let read = highwater(["protect", &site.url, text(&site.file), "--", SHELL, "-readonly", text(&site.file), ROWS]);
+    assert_eq!(read.ok(), "1\n");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_leaves_the_journal_of_a_running_transaction_without_locks() {
+    let site = Site::empty();
+    stock_write(&site.file, CREATE);
+    let open = rusqlite::Connection::open(format!("file:{}?nolock=1", site.file.display())).unwrap();
+    open.execute_batch(
+        "PRAGMA cache_size = 1; BEGIN; UPDATE t SET n = 9; CREATE TABLE large AS SELECT zeroblob(200000)",
+    )
+    .unwrap();
+    highwater(["protect", &site.url, text(&site.file), "--", "true"]).ok();
+    open.execute_batch("COMMIT").unwrap();
+    assert_eq!(stock(&site.file, &format!("{ROWS}; PRAGMA integrity_check")), "9\nok\n");
 }
 
 #[test]

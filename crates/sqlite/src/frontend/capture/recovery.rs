@@ -10,13 +10,17 @@ use crate::local::engine::open::{is_hot, remove_if_exists};
 use highwater_client::code::Code;
 use highwater_disk::{File, OpenMode};
 use std::io;
+use std::path::Path;
 
-/// A process that has read its own files as plain files has lost its locks, and still uses the `-wal`.
+/// A process that has read its own files as plain files has lost its locks, and still uses its `-wal` or its journal.
 pub(super) fn is_in_use(context: &Context, source: &Source) -> io::Result<bool> {
-    let wal = context.source.sidecar("-wal");
-    let has_wal_user = LockFile::open_to_read(&wal)
-        .is_ok_and(|file| file.is_open_for_writing() == Some(true) || processes::is_open(&wal));
-    Ok(source.is_locked()? || has_wal_user)
+    let has_user = |log: &Path| {
+        LockFile::open_to_read(log)
+            .is_ok_and(|file| file.is_open_for_writing() == Some(true) || processes::is_open(log))
+    };
+    let journal = context.source.sidecar("-journal");
+    let has_transaction = is_hot(&*context.disk, &journal)? && has_user(&journal);
+    Ok(source.is_locked()? || has_user(&context.source.sidecar("-wal")) || has_transaction)
 }
 
 /// Recovers the file as its next connection would, so that it is whole by itself. Returns `false`, and changes nothing,

@@ -17,6 +17,8 @@ use std::sync::{Arc, Mutex};
 pub struct Setup {
     /// A gate holds the application's responses, so it confirms only what the stream has.
     pub has_gate: bool,
+    /// The caller starts the application afterwards. That of a sidecar may be starting at the same time.
+    pub starts_program: bool,
     /// A new database waits while its credentials are refused, as in an outage.
     pub outlasts_refusals: bool,
     /// If capture vanishes, the server reports a warning instead of a notice.

@@ -175,7 +175,8 @@ fn raise_cookie(context: &Context, image: &Image) -> Result<bool> {
 fn recover_for_program(context: &Context, image: &Image) -> bool {
     let view = &image.snapshot.view;
     let has_blank_frame = view.wal.as_ref().is_some_and(|(_, commits)| commits.first_blank.is_some());
-    let needs_recovery = has_blank_frame || (view.has_hot_journal() && !context.leaves_alone());
+    let may_roll_back = context.setup.as_ref().is_some_and(|setup| setup.starts_program && !setup.leaves_alone);
+    let needs_recovery = has_blank_frame || (view.has_hot_journal() && may_roll_back);
     // After a failure, the file is the program's to recover.
     needs_recovery && recovery::recover(context, &image.source).unwrap_or(false)
 }

@@ -11,7 +11,7 @@ use crate::tree::{Tree, Uncovered, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     Departure, Options, StreamEnd, UnusedFolder, delete_outdated, delete_outdated_copy, has_only_outdated_mirror,
-    is_unlogged_successor, key_flag, quoted, record_reused_name,
+    is_copied_successor, is_unlogged_successor, key_flag, quoted, record_reused_name,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -78,6 +78,10 @@ pub(super) fn resume_renames(
     let mut latest = BTreeMap::<String, StreamEnd>::new();
     for file in databases {
         let mut old_names = DirectoryRecord::load(file).map(|record| record.renamed_from).unwrap_or_default();
+        // A file that is set aside takes its rows with it, so its old name must keep them.
+        if old_names.is_empty() || is_copied_successor(file) {
+            continue;
+        }
         // Several databases may have left one name, and only the last rename counts.
         old_names.retain(|name, end| !latest.get(name).is_some_and(|later| later.covers(end)));
         latest.extend(old_names.clone());

@@ -575,3 +575,27 @@ fn rotation_keeps_its_order_across_a_restart() {
         assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
     }
 }
+
+/// Regression: one file was set aside, and the other kept as if the first had left its name, so both had the same rows.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn copy_of_the_directory_undoes_both_halves_of_an_unsent_swap() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, LIVE, 1);
+    create(&place, STAGED, 7);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    unseen(&gated, || {
+        for (from, to) in [(LIVE, "data/swap"), (STAGED, LIVE), ("data/swap", STAGED)] {
+            rename(&place, from, to);
+        }
+    });
+    let has_mirror = |name: &&str| place.path(&format!("{name}-capture/mirror-highwater")).exists();
+    wait_for("both ends", || (![LIVE, STAGED].iter().any(has_mirror)).then_some(()));
+    drop(gated);
+    place.set_down(false);
+    copy_folder(&place.path("data"), &place.path("copy"));
+    place.run("protect URL copy/ -- true").ok();
+    assert_eq!(databases(&place, "copy"), ["app.db 1", "staged.db 7"]);
+}

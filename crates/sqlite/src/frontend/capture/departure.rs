@@ -132,6 +132,14 @@ pub fn is_unlogged_successor(file: &Path) -> bool {
     State::load(&context).is_ok_and(|state| !state.replaces.is_empty() && state.source == context.file_in_place())
 }
 
+/// The same if `file` is not the one that was seen, as in a copy of its folder. A start does not trust it.
+#[must_use]
+pub fn is_copied_successor(file: &Path) -> bool {
+    let context = Context::new(file, Options::default());
+    let is_other = |state: State| state.source.is_some() && state.source != context.file_in_place();
+    State::load(&context).is_ok_and(|state| !state.replaces.is_empty() && is_other(state))
+}
+
 /// Whether `file` is missing, and its mirror is only what a start has downloaded before it ended.
 #[must_use]
 pub fn is_only_downloaded(file: &Path) -> bool {

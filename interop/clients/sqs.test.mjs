@@ -112,8 +112,11 @@ test("a shutdown ends a long poll without an error, and old handles delete after
   const QueueUrl = await create("restarted")
   await sqs.sendMessage({ QueueUrl, MessageBody: "x" })
   const [{ ReceiptHandle }] = (await sqs.receiveMessage({ QueueUrl })).Messages
-  const poll = sqs.receiveMessage({ QueueUrl, WaitTimeSeconds: 20 })
   await sqs.sendMessage({ QueueUrl, MessageBody: "later", DelaySeconds: 900 })
+  await until("the end of earlier polls", async () => (await metric("highwater_live_reads")) === 0)
+  const poll = sqs.receiveMessage({ QueueUrl, WaitTimeSeconds: 20 })
+  // A receive that is not waiting yet gets an error that clients retry.
+  await until("a waiting poll", async () => (await metric("highwater_live_reads")) > 0)
   await server.end()
   assert.equal((await poll).Messages, undefined)
   await server.restart()

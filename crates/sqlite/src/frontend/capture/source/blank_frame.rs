@@ -29,6 +29,8 @@ pub(super) struct BlankFrame {
     pub may_be_closed: bool,
     /// The wal-index has been cleared or extended since the last look, before any checkpoint.
     pub may_be_recovered: bool,
+    /// It has [left](Fate::Gone) the `-wal`. The event of the recovery that has taken it may follow.
+    pub is_gone: bool,
 }
 
 impl BlankFrame {

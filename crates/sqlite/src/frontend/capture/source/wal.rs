@@ -198,6 +198,9 @@ impl Wal {
 
     /// Must follow each read of events, and checks that only checkpoints have written the database file.
     pub fn explain_writes(&mut self, pass: &mut Pass<'_>) -> io::Result<()> {
+        if self.blank_frame.take_if(|blank| blank.is_gone).is_some_and(|blank| blank.may_be_recovered) {
+            self.note_dropped_commits(pass);
+        }
         // No event reports a write to a file that was deleted.
         let is_unverified = self.relies_on_events() && pass.state.ending().is_some();
         let activity = std::mem::take(&mut self.activity);
@@ -266,16 +269,19 @@ impl Wal {
     }
 
     fn check_blank_frame(&mut self, file: &dyn Handle, index: Index, pass: &mut Pass<'_>) -> io::Result<()> {
-        let fate = self.blank_frame.as_mut().map_or(Ok(Fate::Published), |blank| blank.find_fate(file, index))?;
-        if fate != Fate::Published {
-            self.blank_frame = None;
-            self.needs_restart = true;
-        }
+        let Some(blank) = self.blank_frame.as_mut().filter(|blank| !blank.is_gone) else { return Ok(()) };
+        let fate = blank.find_fate(file, index)?;
+        blank.is_gone = fate != Fate::Published;
+        self.needs_restart |= blank.is_gone;
         if fate == Fate::Dropped {
-            self.has_dropped_commits = true;
-            pass.state.end(Ending::WalLost);
+            self.note_dropped_commits(pass);
         }
         Ok(())
+    }
+
+    fn note_dropped_commits(&mut self, pass: &mut Pass<'_>) {
+        self.has_dropped_commits = true;
+        pass.state.end(Ending::WalLost);
     }
 
     /// Returns `false`, and changes nothing, if commits may be missing.
@@ -384,7 +390,9 @@ impl Wal {
 
     fn accept(&mut self, span: Span, index: Index, pass: &mut Pass<'_>) -> io::Result<()> {
         for transaction in &span.transactions {
-            if let (None, Some(number)) = (&self.blank_frame, transaction.first_blank) {
+            if let Some(number) = transaction.first_blank
+                && self.blank_frame.as_ref().is_none_or(|blank| blank.is_gone)
+            {
                 self.blank_frame = Some(BlankFrame {
                     salt: transaction.end.salt,
                     number,
@@ -392,6 +400,7 @@ impl Wal {
                     may_be_saved: index.attempted >= number,
                     may_be_closed: !self.is_attached()?,
                     may_be_recovered: false,
+                    is_gone: false,
                 });
             }
             self.all = Some(transaction.clone().merged_onto(self.all.take()));

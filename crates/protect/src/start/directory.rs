@@ -22,7 +22,6 @@ use crate::tree::{Tree, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     DirectoryStream, Started, UnusedFolder, WriterRecord, awaits_first_upload, create_directories, holds_database,
-    is_unlogged_successor,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::ReadDir;
@@ -56,11 +55,6 @@ pub(super) fn open(root: PathBuf, excluded: &Exclusions) -> Result<Tree<OsFiles>
 /// Whether no run has begun to capture this database.
 fn is_unseen(file: &Path) -> bool {
     !has_stream(&OsFiles::default(), file) && DirectoryRecord::load(file).is_none()
-}
-
-/// Whether a run has seen this database leave another name, or take that of another database.
-fn has_changed_name(file: &Path) -> bool {
-    is_unlogged_successor(file) || DirectoryRecord::load(file).is_some_and(|record| !record.renamed_from.is_empty())
 }
 
 /// Ends the captures of the databases whose deletion has become certain during this start. It removes those that were
@@ -119,7 +113,7 @@ impl DirectoryStart<'_> {
         let waits_for_unseen = start.config.gate.max_wait.is_none() && found.databases.iter().any(|it| is_unseen(it));
         // A database that was renamed or replaced in this outage has no mirror yet.
         let has_unsent_member = !remembered.had_files_at(url)
-            && found.databases.iter().any(|it| !found.captured.contains(it) && has_changed_name(it));
+            && found.databases.iter().any(|it| !found.captured.contains(it) && vacated::has_changed_name(it));
         let has_run_here = !found.captured.is_empty() || has_unsent_member;
         let must_wait = !has_run_here || waits_for_unseen;
         let timeout = if must_wait { start.config.options.timeout } else { Duration::ZERO };

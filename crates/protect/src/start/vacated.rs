@@ -67,6 +67,11 @@ fn vacate(file: &Path, end: StreamEnd, directory: &Directory, options: &Options)
     is_deleted
 }
 
+/// Whether a run has seen this database leave another name, or take that of another database.
+pub(super) fn has_changed_name(file: &Path) -> bool {
+    is_unlogged_successor(file) || DirectoryRecord::load(file).is_some_and(|record| !record.renamed_from.is_empty())
+}
+
 /// Continues the renames that an earlier run has seen and has not recorded at the URL, as during an outage.
 /// `recorded` gets their entries. It is `None` while the outage lasts.
 pub(super) fn resume_renames(

@@ -55,4 +55,6 @@ mod stress;
 mod successors;
 mod threads;
 #[cfg(target_os = "linux")]
+mod unsent_renames;
+#[cfg(target_os = "linux")]
 mod vacated;

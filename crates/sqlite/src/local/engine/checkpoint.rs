@@ -131,9 +131,13 @@ impl Engine {
         // A commit that is being logged needs the segment anyway.
         let Some(_committing) = self.shared.try_lock(Lock::Commit).filter(|_| is_spent()) else { return Ok(()) };
         // On a full disk, the records go on in the old segment.
-        self.log.begin_segment().or_else(|_| self.log.abandon_segment()).inspect_err(|error| {
+        if self.log.begin_segment().is_err()
+            && let Err(error) = self.log.abandon_segment()
+        {
             self.stop(StopReason::new(StopCode::LogFailed, format!("cannot remove an unused log segment: {error}")));
-        })
+            return Err(error);
+        }
+        Ok(())
     }
 
     /// Releases the log that neither recovery nor the stream needs.

@@ -1,0 +1,105 @@
+//! Renames that an outage has kept from the URL when `protect` is killed.
+
+use super::closing::unseen;
+use super::directories::confirm;
+use super::gate::{line, respond};
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::vacated::{LIVE, STAGED, databases, rename};
+use crate::content::stock_write;
+use crate::fixture::{copy_folder, wait_for};
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+/// Regression: the start took the first rename of that name for the last, or failed because no database had a mirror.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_outlasts_a_restart_in_its_outage() {
+    for is_second_rename in [false, true] {
+        let mut place = Place::new(Kind::Server);
+        create(&place, STAGED, 1);
+        let mut gated = place.gated("URL data/");
+        confirm(&gated);
+        if is_second_rename {
+            rename(&place, STAGED, "data/z.db");
+            confirm(&gated);
+            create(&place, STAGED, 7);
+            confirm(&gated);
+        }
+        place.set_down(true);
+        rename(&place, STAGED, LIVE);
+        gated.capture.wait_for("app.db to");
+        wait_for("the old name's end", || (!place.path("data/staged.db-capture").exists()).then_some(()));
+        drop(gated);
+        let gated = place.gated("URL data/");
+        place.set_down(false);
+        confirm(&gated);
+        drop(gated);
+        place.run("protect URL elsewhere/ -- true").ok();
+        let expected: &[&str] = if is_second_rename { &["app.db 7", "z.db 1"] } else { &["app.db 1"] };
+        assert_eq!(databases(&place, "elsewhere"), expected);
+    }
+}
+
+/// Regression: the new database replaced the old rows first, so that no name had them.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rotation_keeps_its_order_across_a_restart() {
+    // An unsent commit keeps the old mirror in place.
+    for (starts_in_outage, has_unsent_commit) in [(true, true), (true, false), (false, false)] {
+        let mut place = Place::new(Kind::Server);
+        create(&place, LIVE, 1);
+        stock_write(&place.path(LIVE), "CREATE TABLE large AS SELECT randomblob(500000)");
+        let mut gated = place.gated("URL data/");
+        confirm(&gated);
+        place.set_down(true);
+        if has_unsent_commit {
+            stock_write(&place.path(LIVE), "PRAGMA user_version = 1");
+            drop(respond(&gated));
+            gated.capture.wait_for("the gate holds responses");
+        }
+        unseen(&gated, || {
+            rename(&place, LIVE, "data/archive.db");
+            create(&place, LIVE, 7);
+        });
+        gated.capture.wait_for("archive.db to");
+        let has_mirror = || place.path("data/app.db-capture/mirror-highwater").exists();
+        wait_for("the old database's end", || (has_mirror() == has_unsent_commit).then_some(()));
+        drop(gated);
+        place.link.holds_uploads.store(true, SeqCst);
+        let gated = starts_in_outage.then(|| place.gated("URL data/"));
+        place.set_down(false);
+        let gated = gated.unwrap_or_else(|| place.gated("URL data/"));
+        let client = respond(&gated);
+        // Long enough for the retry of an upload that does not wait.
+        std::thread::sleep(Duration::from_secs(4));
+        assert_eq!(place.restored("URL/app.db"), "1", "{starts_in_outage} {has_unsent_commit}");
+        place.link.holds_uploads.store(false, SeqCst);
+        assert_eq!(line(&client), Ok("saved\n".to_owned()));
+        assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
+    }
+}
+
+/// Regression: one file was set aside, and the other kept as if the first had left its name, so both had the same rows.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn copy_of_the_directory_undoes_both_halves_of_an_unsent_swap() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, LIVE, 1);
+    create(&place, STAGED, 7);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    unseen(&gated, || {
+        for (from, to) in [(LIVE, "data/swap"), (STAGED, LIVE), ("data/swap", STAGED)] {
+            rename(&place, from, to);
+        }
+    });
+    let has_mirror = |name: &&str| place.path(&format!("{name}-capture/mirror-highwater")).exists();
+    wait_for("both ends", || (![LIVE, STAGED].iter().any(has_mirror)).then_some(()));
+    drop(gated);
+    place.set_down(false);
+    copy_folder(&place.path("data"), &place.path("copy"));
+    place.run("protect URL copy/ -- true").ok();
+    assert_eq!(databases(&place, "copy"), ["app.db 1", "staged.db 7"]);
+}

@@ -86,6 +86,32 @@ fn new_database_whose_first_commit_was_cut_short_starts_empty() {
     }
 }
 
+/// Regression: the start took the late part for the upload of a running machine, and failed with `empty`.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn part_of_a_first_commit_can_arrive_after_its_machine_was_lost() {
+    let place = Place::new(Kind::Server);
+    let stored_bytes = || place.run("stream read URL/app.db").stdout.len();
+    let allow_one_write = || place.link.commit_writes_max.fetch_add(1, SeqCst);
+    allow_one_write();
+    let old = place.sidecar("URL old/");
+    stock_write(&place.path("old/app.db"), "CREATE TABLE big AS SELECT randomblob(8000000)");
+    let is_write_held = || place.link.commit_writes.load(SeqCst) > place.link.commit_writes_max.load(SeqCst);
+    let first_part = wait_for("a part", || {
+        let bytes = is_write_held().then(stored_bytes)?;
+        if bytes <= 1_000 {
+            allow_one_write();
+        }
+        (bytes > 1_000).then_some(bytes)
+    });
+    let mut new = Running::spawn(&mut place.command("protect URL new/ --timeout-s 4"));
+    wait_for("its download", || place.path("new/app.db-capture/state.json").exists().then_some(()));
+    allow_one_write();
+    wait_for("another part", || (stored_bytes() > first_part).then_some(()));
+    drop(old);
+    new.wait_for("its first upload never finished");
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn interrupted_move_refuses_an_empty_start() {

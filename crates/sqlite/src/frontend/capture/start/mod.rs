@@ -119,6 +119,7 @@ pub(super) fn resume(
         claims: 0,
         damage: None,
         has_repaired: false,
+        has_first_commit_grown: false,
         retired: None,
         retention: None,
         is_mirror_new: false,
@@ -147,6 +148,8 @@ struct Start<'a> {
     /// What is wrong with the mirror.
     damage: Option<CaptureError>,
     has_repaired: bool,
+    /// The stream has got another part of its unfinished first commit while this start was waiting for that.
+    has_first_commit_grown: bool,
     retired: Option<Retired>,
     /// The window of the retired mirror, which a new stream inherits.
     retention: Option<super::Retention>,
@@ -304,7 +307,9 @@ impl Start<'_> {
             // The machine that created the database was lost before it had sent all of it.
             Err(error @ CaptureError::Stream(StreamError::Empty { .. })) => {
                 if stream::find(context, self.url, None)?.written != written {
-                    return Err(error);
+                    // A lost machine's last request can arrive late. Only a running one adds to it during a second wait.
+                    let has_grown_before = std::mem::replace(&mut self.has_first_commit_grown, true);
+                    return if has_grown_before { Err(error) } else { Ok(()) };
                 }
                 if context.root().is_some() && context.is_source_empty() {
                     context.notice(

@@ -110,6 +110,8 @@ pub(crate) fn record(
     state.replaces.clone_from(&predecessor.checksums);
     state.forget_mirror();
     state.condition = condition;
+    // The file may have left again. A start in an outage then restores the mirror, and cannot download its mode.
+    state.access = state.access.or_else(|| State::load(context).ok()?.access);
     Ok(state.save(context)?)
 }
 
@@ -200,4 +202,24 @@ pub(crate) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Resu
     mirror.log_replacement(image, difference).map_err(|failed| mirror.error(failed))?;
     mirror.engine.sync_log()?;
     Ok(State::following(context, Some(image.identity())).save(context)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::frontend::capture::context::Options;
+
+    #[test]
+    fn record_of_a_successor_that_has_left_again_keeps_the_mode() {
+        let folder = tempfile::tempdir().unwrap();
+        let context = Context::new(&folder.path().join("app.db"), Options::default());
+        let _lock = context.lock().unwrap();
+        std::fs::write(&context.source.database, "").unwrap();
+        let predecessor = Predecessor { meta: None, checksums: vec![1], has_moved: true };
+        record(&context, &predecessor, context.file_in_place(), None).unwrap();
+        let access = State::load(&context).unwrap().access.expect("the file has a mode");
+        std::fs::remove_file(&context.source.database).unwrap();
+        record(&context, &predecessor, None, None).unwrap();
+        assert_eq!(State::load(&context).unwrap().access, Some(access));
+    }
 }

@@ -37,7 +37,6 @@ pub(super) fn leave_out_renamed(
         launcher.setup.add_predecessor(&file, end);
         files.remove(&file);
         tree.freed.insert(file.clone());
-        tree.renamed.insert(file.clone());
         tree.revisited.insert(file);
     }
     Ok(())

@@ -62,6 +62,7 @@ pub mod supervisor;
 #[cfg(test)]
 mod tests;
 mod tree;
+mod unrestored;
 pub mod verdict;
 mod words;
 

@@ -3,9 +3,10 @@
 use crate::error::Result;
 use crate::files::{Running, request_repair};
 use crate::inventory::DirectoryRecord;
-use crate::member::{Database, Registry};
+use crate::member::{Database, Directory, Registry};
 use crate::ownership::Ownership;
 use crate::record::{self, FILES};
+use crate::unrestored::Unrestored;
 use highwater_base::Lock as _;
 use highwater_disk::OsDisk;
 use highwater_sqlite::capture::{DirectoryAccess, Findings, WriterRecord, mirror_of};
@@ -29,11 +30,28 @@ pub(crate) struct Roster {
     intact: Option<WriterRecord>,
     /// The commits with which an adoption is stored, until the record no longer shows it.
     adopted: Option<Vec<(Arc<Database>, u64)>>,
+    /// Present after a start in an outage.
+    unrestored: Option<Unrestored>,
 }
 
 impl Roster {
     pub fn new(ownership: Arc<Ownership>, registry: Arc<Registry>, recorded: BTreeSet<String>) -> Self {
-        Self { ownership, registry, recorded, access: None, read_at: None, intact: None, adopted: None }
+        Self {
+            ownership,
+            registry,
+            recorded,
+            access: None,
+            read_at: None,
+            intact: None,
+            adopted: None,
+            unrestored: None,
+        }
+    }
+
+    /// For a start that could not list its URL. Fails the verdict if the record has members that this disk lacks.
+    pub fn expect_unrestored(&mut self, directory: &Directory) {
+        let members = Vec::from_iter(self.registry.databases.locked().iter().map(|it| it.name.relative.clone()));
+        self.unrestored.insert(Unrestored::new(directory)).note_members(members);
     }
 
     /// Ends the record's adoption once all that the start has found is stored.
@@ -68,6 +86,9 @@ impl Roster {
         let ends_adoption = self.has_stored_adoption(files);
         if members == self.recorded && access == self.access && !must_read && !ends_adoption {
             return;
+        }
+        if let Some(unrestored) = &mut self.unrestored {
+            unrestored.note_members(members.iter().cloned());
         }
         let updated = self.ownership.update_record(Duration::ZERO, |record| {
             // Without a host, the record has been deleted together with its directory.
@@ -119,6 +140,7 @@ impl Roster {
         } else {
             record::condition(&self.ownership.url, record)
         };
+        let condition = condition.or_else(|| self.unrestored.as_ref()?.condition(record));
         let before = std::mem::replace(&mut *self.registry.whole_condition.locked(), condition.clone());
         if before != condition {
             for database in self.registry.databases.locked().clone() {

@@ -285,6 +285,10 @@ impl DirectoryStart<'_> {
         if stores_adoption {
             roster.await_adoption();
         }
+        // A catalog does its own comparison after the outage.
+        if !is_listed && self.files.is_none() {
+            roster.expect_unrestored(directory);
+        }
         Ok(Ready {
             stream: Some(stream),
             roster: Some(roster),

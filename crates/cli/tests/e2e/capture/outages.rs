@@ -1,10 +1,11 @@
 //! `--gate-max-wait`, and the runbooks for an outage and for a mistake.
 
+use super::forms::await_verdict;
 use super::gate::{Gated, line, respond};
 use super::place::{Kind, Place};
 use super::site::{CREATE, ROWS, Running, insert};
 use crate::content::{stock, stock_write};
-use crate::fixture::signal;
+use crate::fixture::{copy_folder, free_port, signal};
 use rustix::process::Signal;
 use std::sync::atomic::Ordering::SeqCst;
 
@@ -150,4 +151,27 @@ fn a_failed_listing_is_repeated() {
         }
         assert_eq!(["copy/app.db", "new/app.db"].map(|file| stock(&place.path(file), ROWS)), ["1\n", "1\n"]);
     }
+}
+
+/// Regression: the verdict was "protected" while the program ran without a tenant, and could not create it either.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn older_disk_that_starts_in_an_outage_names_the_databases_that_it_lacks() {
+    let mut place = Place::new(Kind::Server);
+    place.sql("URL data/", "data/a.db", CREATE).ok();
+    copy_folder(&place.path("data"), &place.path("older"));
+    for file in ["data/later.db", "data/left-out.db"] {
+        place.sql("URL data/", file, CREATE).ok();
+    }
+    place.set_down(true);
+    let port = free_port();
+    let arguments = format!("URL older/ --metrics {port} --exclude left-out.db");
+    let mut running = place.sidecar(&arguments);
+    place.set_down(false);
+    running.wait_for("lacks later.db, which");
+    await_verdict(&place, "older/", port, false);
+    running.stop();
+    let _running = place.sidecar(&arguments);
+    await_verdict(&place, "older/", port, true);
+    assert_eq!(stock(&place.path("older/later.db"), ROWS), "1\n");
 }

@@ -33,7 +33,8 @@ use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
 use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{
-    DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload, is_unlogged_successor,
+    DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload, has_unsent_replacement,
+    is_unlogged_successor,
 };
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -212,12 +213,13 @@ impl Start<'_> {
         failure.or_else(refusal).map_or(Ok(()), Err)
     }
 
-    /// The files that have taken a database's name in the last run, which has not replicated them. A catalog orders
+    /// The files that have taken a database's name in an earlier run, and are not replicated yet. A catalog orders
     /// their commits by itself.
     fn find_unsent_successors(&self, planned: &[Planned]) -> BTreeSet<PathBuf> {
         let members = planned.iter().map(|it| &it.name).filter(|name| name.is_in_directory());
         let has_catalog = self.launcher.registry.files.get().is_some();
-        members.map(|name| &name.file).filter(|file| !has_catalog && is_unlogged_successor(file)).cloned().collect()
+        let is_unsent = |file: &&PathBuf| !has_catalog && (is_unlogged_successor(file) || has_unsent_replacement(file));
+        members.map(|name| &name.file).filter(is_unsent).cloned().collect()
     }
 
     fn decide(

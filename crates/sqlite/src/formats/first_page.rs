@@ -98,3 +98,8 @@ pub(crate) fn has_gone_back(before: &[u8], after: &[u8]) -> bool {
 pub(crate) fn is_other_database(before: &[u8], after: &[u8]) -> bool {
     has_gone_back(before, after) || hides_new_schema(before, after)
 }
+
+/// Whether `after` is another database, and has no higher cookie that would make a connection read its schema.
+pub(crate) fn may_keep_old_schema(before: &[u8], after: &[u8]) -> bool {
+    after[SCHEMA_COOKIE] <= before[SCHEMA_COOKIE] && is_other_database(before, after)
+}

@@ -34,6 +34,8 @@ pub struct Link {
     pub stalls_uploads: AtomicBool,
     /// The same, but it continues afterwards.
     pub holds_uploads: AtomicBool,
+    /// Each connection sends a megabyte a second.
+    pub is_slow: AtomicBool,
     /// Each write to the stream of `app.db` loses its connection.
     pub refuses_commits: AtomicBool,
     /// How many of those writes have passed.
@@ -57,6 +59,9 @@ impl Link {
         let link = self.clone();
         let request = move |sent: &mut usize, bytes: &mut [u8]| {
             *sent += bytes.len();
+            if link.is_slow.load(SeqCst) {
+                std::thread::sleep(Duration::from_micros(bytes.len() as u64));
+            }
             if bytes.starts_with(b"GET /bucket?") {
                 link.listings.fetch_add(1, SeqCst);
                 std::thread::sleep(Duration::from_millis(link.listing_delay_ms.load(SeqCst)));

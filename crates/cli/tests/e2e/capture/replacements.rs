@@ -191,6 +191,33 @@ fn open_replica_reads_the_schema_of_each_replacement() {
     }
 }
 
+/// Regression: a start logged only the pages that differed, so the replica went on with the old schema.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn open_replica_reads_the_schema_of_a_replacement_that_a_start_logs() {
+    for flag in ["", "--adopt"] {
+        let place = Place::new(Kind::Server);
+        write_version(&place, "1.db", 1, 4_096);
+        write_version(&place, "2.db", 2, 4_096);
+        let mut gated = place.gated("URL data/");
+        fs::rename(place.path("1.db"), place.path(FILE)).unwrap();
+        confirm(&gated);
+        let _follower = Running::spawn(&mut place.command("db follow URL/a.db replica.db"));
+        wait_for("the replica", || place.path("replica.db").exists().then_some(()));
+        let reader = Connection::open(place.path("replica.db")).unwrap();
+        let rows = || reader.query_row(ROWS, [], |row| row.get::<_, String>(0)).unwrap();
+        assert_eq!(rows(), "1");
+        // The run can then only record the replacement, because logging it begins with a request.
+        *place.link.refused_request.lock().unwrap() = Some("HEAD ");
+        fs::rename(place.path("2.db"), place.path(FILE)).unwrap();
+        gated.capture.wait_for("unreachable");
+        drop(gated);
+        *place.link.refused_request.lock().unwrap() = None;
+        place.run(&format!("protect URL data/ {flag} -- true")).ok();
+        assert_eq!(wait_for("the commit", || Some(rows()).filter(|found| found != "1")), "2", "{flag}");
+    }
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replica_of_the_extension_stops_rather_than_misread_a_replacement() {

@@ -41,43 +41,68 @@ fn rename_outlasts_a_restart_in_its_outage() {
     }
 }
 
+/// Archives a database with row 1 in an outage, creates one with row 7 in its place, and kills `protect`. The archive's
+/// upload is then held. An unsent commit keeps the old mirror in place.
+fn rotate_in_outage(archive_bytes: u32, has_unsent_commit: bool) -> Place {
+    let mut place = Place::new(Kind::Server);
+    create(&place, LIVE, 1);
+    stock_write(&place.path(LIVE), &format!("CREATE TABLE large AS SELECT randomblob({archive_bytes})"));
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    if has_unsent_commit {
+        stock_write(&place.path(LIVE), "PRAGMA user_version = 1");
+        drop(respond(&gated));
+        gated.capture.wait_for("the gate holds responses");
+    }
+    unseen(&gated, || {
+        rename(&place, LIVE, "data/archive.db");
+        create(&place, LIVE, 7);
+    });
+    gated.capture.wait_for("archive.db to");
+    let has_mirror = || place.path("data/app.db-capture/mirror-highwater").exists();
+    wait_for("the old database's end", || (has_mirror() == has_unsent_commit).then_some(()));
+    drop(gated);
+    place.link.holds_uploads.store(true, SeqCst);
+    place
+}
+
 /// Regression: the new database replaced the old rows first, so that no name had them.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn rotation_keeps_its_order_across_a_restart() {
-    // An unsent commit keeps the old mirror in place.
-    for (starts_in_outage, has_unsent_commit) in [(true, true), (true, false), (false, false)] {
-        let mut place = Place::new(Kind::Server);
-        create(&place, LIVE, 1);
-        stock_write(&place.path(LIVE), "CREATE TABLE large AS SELECT randomblob(500000)");
-        let mut gated = place.gated("URL data/");
-        confirm(&gated);
-        place.set_down(true);
-        if has_unsent_commit {
-            stock_write(&place.path(LIVE), "PRAGMA user_version = 1");
-            drop(respond(&gated));
-            gated.capture.wait_for("the gate holds responses");
-        }
-        unseen(&gated, || {
-            rename(&place, LIVE, "data/archive.db");
-            create(&place, LIVE, 7);
-        });
-        gated.capture.wait_for("archive.db to");
-        let has_mirror = || place.path("data/app.db-capture/mirror-highwater").exists();
-        wait_for("the old database's end", || (has_mirror() == has_unsent_commit).then_some(()));
-        drop(gated);
-        place.link.holds_uploads.store(true, SeqCst);
+fn rotation_keeps_its_order_across_restarts() {
+    for case in [(true, true, 1), (true, false, 1), (false, false, 1), (true, true, 3)] {
+        let (starts_in_outage, has_unsent_commit, starts) = case;
+        let mut place = rotate_in_outage(500_000, has_unsent_commit);
         let gated = starts_in_outage.then(|| place.gated("URL data/"));
         place.set_down(false);
-        let gated = gated.unwrap_or_else(|| place.gated("URL data/"));
+        let mut gated = gated.unwrap_or_else(|| place.gated("URL data/"));
+        for _ in 1..starts {
+            drop(gated);
+            gated = place.gated("URL data/");
+        }
         let client = respond(&gated);
         // Long enough for the retry of an upload that does not wait.
         std::thread::sleep(Duration::from_secs(4));
-        assert_eq!(place.restored("URL/app.db"), "1", "{starts_in_outage} {has_unsent_commit}");
+        assert_eq!(place.restored("URL/app.db"), "1", "{case:?}");
         place.link.holds_uploads.store(false, SeqCst);
         assert_eq!(line(&client), Ok("saved\n".to_owned()));
         assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
     }
+}
+
+/// Regression: the new database sent nothing meanwhile, so the stop gave it up.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn stop_waits_for_a_slow_upload_that_a_rotation_follows() {
+    let mut place = rotate_in_outage(8_000_000, true);
+    place.link.holds_uploads.store(false, SeqCst);
+    place.link.is_slow.store(true, SeqCst);
+    let running = place.sidecar("URL data/ --timeout-s 5");
+    place.set_down(false);
+    wait_for("its upload", || (place.run("stream head URL/archive.db").status == 0).then_some(()));
+    running.stop();
+    assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
 }
 
 /// Regression: one file was set aside, and the other kept as if the first had left its name, so both had the same rows.

@@ -5,7 +5,7 @@ use super::end::End;
 pub(super) use super::options::{CaptureError, Event, Options, Result};
 use super::platform::OsFiles;
 use super::platform::os::Identity;
-use super::setup::{ClaimGuard, FileGuard, Predecessor, Setup};
+use super::setup::{ClaimGuard, FileGuard, Predecessor, ReplacementGuard, Setup};
 use super::source::{ReadError, Snapshot, Source, Target};
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
 use crate::formats::layout::{CAPTURE_SUFFIX, MIRROR};
@@ -153,6 +153,10 @@ impl Context {
 
     pub fn claim_guard(&self) -> Option<&dyn ClaimGuard> {
         self.setup.as_ref()?.claim_guard.as_deref()
+    }
+
+    pub fn replacement_guard(&self) -> Option<&Arc<dyn ReplacementGuard>> {
+        self.setup.as_ref()?.replacement_guard.as_ref()
     }
 
     pub fn notice(&self, text: impl Display) {

@@ -375,14 +375,21 @@ impl Mirror {
 
     /// Makes the mirror equal to the image of another database. That may have the same schema cookie, so the commit has
     /// every page, which tells replicas to read the schema again.
-    pub fn log_replacement(&self, image: &Image, mut difference: Difference) -> Logged {
-        if difference.pages.is_empty() {
-            return self.log_difference(image, &difference);
+    pub fn log_whole(&self, image: &Image, mut difference: Difference) -> Logged {
+        if !difference.pages.is_empty() {
+            difference.pages = (1..=image.pages).filter(|number| *number != lock_page(image.page_size)).collect();
         }
-        let restore = advice::restore(&self.engine.binding().url, self.engine.last_lsn());
-        difference.pages = (1..=image.pages).filter(|number| *number != lock_page(image.page_size)).collect();
-        self.log_difference(image, &difference)?;
-        self.context.notice(format!("it replaces the database that had its name; {restore} restores that"));
+        self.log_difference(image, &difference)
+    }
+
+    /// The same during a run. It says how to get the earlier database back.
+    pub fn log_replacement(&self, image: &Image, difference: Difference) -> Logged {
+        let before = self.engine.last_lsn();
+        self.log_whole(image, difference)?;
+        if self.engine.last_lsn() > before {
+            let restore = advice::restore(&self.engine.binding().url, before);
+            self.context.notice(format!("it replaces the database that had its name; {restore} restores that"));
+        }
         Ok(())
     }
 

@@ -55,6 +55,9 @@ pub(crate) struct State {
     /// A start has found the source with its data, and the stream is not known to have acknowledged any of it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub imported: bool,
+    /// The commit in which a start has logged what `replaces` had recorded. It waits for other uploads for as long as it is unsent.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replacement: Option<u64>,
 }
 
 /// The two files after an orderly end, when both had this database checksum.
@@ -178,10 +181,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn golden_state_of_an_import_is_read_and_written() {
-        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/capture-state-imported.json"));
-        let state = State { version: VERSION, imported: true, ..State::default() };
-        assert_eq!(serde_json::from_str::<State>(golden).unwrap(), state);
-        assert_eq!(serde_json::to_string(&state).unwrap(), golden);
+    fn golden_states_with_optional_fields_are_read_and_written() {
+        let imported = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/capture-state-imported.json"));
+        let replaced = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/capture-state-replacement.json"));
+        for (golden, state) in [
+            (imported, State { version: VERSION, imported: true, ..State::default() }),
+            (replaced, State { version: VERSION, replacement: Some(3), ..State::default() }),
+        ] {
+            assert_eq!(serde_json::from_str::<State>(golden).unwrap(), state);
+            assert_eq!(serde_json::to_string(&state).unwrap(), golden);
+        }
     }
 }

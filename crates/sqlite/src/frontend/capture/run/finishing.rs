@@ -100,10 +100,17 @@ impl Capture {
     fn send_pending(&self, mirror: &Mirror, timeout: Duration, gives_up: &dyn Fn() -> bool) -> Result<()> {
         let total = mirror.engine.pending_bytes();
         let mut pending = total;
+        let mut awaited_bytes = None;
         let mut progressed_at = Instant::now();
         while pending > 0 {
             self.await_stream(mirror.engine.last_lsn());
             mirror.require_running()?;
+            // A replacement follows other uploads, so their progress is its own.
+            let guard = self.context.replacement_guard().filter(|_| mirror.engine.ceiling.get().is_some());
+            let now_awaited = guard.and_then(|guard| guard.awaited_bytes());
+            if std::mem::replace(&mut awaited_bytes, now_awaited) != now_awaited {
+                progressed_at = Instant::now();
+            }
             if mirror.engine.pending_bytes() < pending {
                 pending = mirror.engine.pending_bytes();
                 progressed_at = Instant::now();

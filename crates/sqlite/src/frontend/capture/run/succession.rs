@@ -176,7 +176,7 @@ fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool
 
 /// Waits until a predecessor that was renamed or copied is replicated under its new name, for as long as that makes progress.
 pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
-    let Some(guard) = context.setup.as_ref().and_then(|setup| setup.replacement_guard.as_ref()) else { return Ok(()) };
+    let Some(guard) = context.replacement_guard() else { return Ok(()) };
     let (mut last_bytes, mut progressed_at) = (0, Instant::now());
     // Nothing is logged of a source that has ended, and its removal waits for this thread.
     while let Some(bytes) = guard.awaited_bytes()

@@ -3,6 +3,7 @@
 use super::decision::{Decision, File, Origin, Pages, Reason, Refusal, Stream, Structure, decide};
 use super::examine::{Examination, Reads, header_fields};
 use super::install::{self, Replacement};
+use crate::formats::first_page::may_keep_old_schema;
 use crate::formats::meta::Meta;
 use crate::formats::reserved::protects_header;
 use crate::frontend::capture::advice;
@@ -11,7 +12,6 @@ use crate::frontend::capture::mirror::image::{Difference, Image};
 use crate::frontend::capture::mirror::state::{State, modified_ns};
 use crate::frontend::capture::mirror::{self, Mirror};
 use crate::frontend::capture::recovery;
-use crate::local::engine::Ceiling;
 use crate::remote::repair::{SCHEMA_COOKIE, raise_schema_cookie};
 use crate::sys::words::counted;
 use highwater_client::code::{Class, Code, Coded as _};
@@ -183,15 +183,56 @@ fn recover_for_program(context: &Context, image: &Image) -> bool {
 
 /// Carries out the plan, and returns the source as of the mirror's last commit.
 pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, plan: Plan) -> Result<Image> {
+    let (image, difference) = prepare_source(context, mirror, plan)?;
+    let earlier = State::load(context)?;
+    earlier.handling.report_switch(context);
+    let (before, acknowledged) = (mirror.engine.last_lsn(), mirror.engine.progress().acknowledged_lsn);
+    let is_successor = earlier.source == Some(image.identity()) && !earlier.replaces.is_empty();
+    // First, or a crash would make this commit look like another machine's.
+    let mut state = State::following(context, Some(image.identity()));
+    state.unchecked = image.is_unchecked;
+    state.imported = earlier.imported && acknowledged == 0;
+    state.replacement = earlier.replacement.filter(|commit| *commit > acknowledged);
+    // Until the file is logged, only this tells the next start that the program has put it there.
+    if is_successor {
+        state.replaces = earlier.replaces;
+        state.replaces.push(difference.checksum);
+        state.replacement = (!difference.pages.is_empty()).then_some(before + 1).or(state.replacement);
+    }
+    state.save(context)?;
+    let changed_pages = difference.pages.len();
+    let [old_first_page, new_first_page] = image.first_pages()?;
+    let logged = if is_successor || may_keep_old_schema(&old_first_page, &new_first_page) {
+        mirror.log_whole(&image, difference)
+    } else {
+        mirror.log_difference(&image, &difference)
+    };
+    logged.map_err(|failed| mirror.error(failed))?;
+    if changed_pages > 0 {
+        context.notice(format!(
+            "{} changed while it was not captured, which is now commit {}; {} undoes that",
+            counted(changed_pages, "page"),
+            before + 1,
+            advice::rollback(&mirror.engine.binding().url, before)
+        ));
+    }
+    mirror.engine.sync_log()?;
+    mirror.sync_history()?;
+    if is_successor {
+        State::update(context, |state| state.replaces.clear())?;
+    }
+    Ok(image)
+}
+
+/// Recovers or replaces the source, and returns how it then differs from the mirror.
+fn prepare_source(context: &Context, mirror: &Mirror, plan: Plan) -> Result<(Image, Difference)> {
     let deleted = || context.error(Code::FileReplaced, "was deleted during the start");
-    let (image, difference) = match plan {
+    let image = match plan {
         Plan::Continue(image, _) if recover_for_program(context, &image) => {
             drop(image);
-            let image = mirror.compare(&context.open_source()?.ok_or_else(deleted)?)?.ok_or_else(deleted)?;
-            let difference = image.difference()?;
-            (image, difference)
+            mirror.compare(&context.open_source()?.ok_or_else(deleted)?)?.ok_or_else(deleted)?
         }
-        Plan::Continue(image, difference) => (*image, difference),
+        Plan::Continue(image, difference) => return Ok((*image, difference)),
         Plan::Replace(replacement) => {
             let meta = mirror.engine.meta().clone();
             let copy = install::replace_source(context, &meta, &replacement)?;
@@ -203,45 +244,12 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
                     && base.count_pages(view) == Some(base.at.pages)
                     && meta.checkpoint == base.at
             });
-            let image = match untouched.map_err(|error| context.unreadable(error))? {
+            match untouched.map_err(|error| context.unreadable(error))? {
                 Some(snapshot) => Image::equal_to(base, &source, snapshot),
                 None => mirror.compare(&source)?.ok_or_else(deleted)?,
-            };
-            let difference = image.difference()?;
-            (image, difference)
+            }
         }
     };
-    let earlier = State::load(context)?;
-    earlier.handling.report_switch(context);
-    // First, or a crash would make this commit look like another machine's.
-    let mut state = State::following(context, Some(image.identity()));
-    state.unchecked = image.is_unchecked;
-    state.imported = earlier.imported && mirror.engine.progress().acknowledged_lsn == 0;
-    // Until the file is logged, only this tells the next start that the program has put it there.
-    if earlier.source == state.source && !earlier.replaces.is_empty() {
-        state.replaces = earlier.replaces;
-        state.replaces.push(difference.checksum);
-    }
-    state.save(context)?;
-    let before = mirror.engine.last_lsn();
-    // The rows that the file replaces may be in no other stream yet.
-    if let Some(guard) = context.setup.as_ref().and_then(|setup| setup.replacement_guard.clone()) {
-        let is_open = Box::new(move || guard.awaited_bytes().is_none());
-        mirror.engine.ceiling.get_or_init(|| Ceiling { commit: before.into(), is_open });
-    }
-    mirror.log_difference(&image, &difference).map_err(|failed| mirror.error(failed))?;
-    if !difference.pages.is_empty() {
-        context.notice(format!(
-            "{} changed while it was not captured, which is now commit {}; {} undoes that",
-            counted(difference.pages.len(), "page"),
-            before + 1,
-            advice::rollback(&mirror.engine.binding().url, before)
-        ));
-    }
-    mirror.engine.sync_log()?;
-    mirror.sync_history()?;
-    if !state.replaces.is_empty() {
-        State::update(context, |state| state.replaces.clear())?;
-    }
-    Ok(image)
+    let difference = image.difference()?;
+    Ok((image, difference))
 }

@@ -7,7 +7,8 @@ use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{Running, insert};
 use crate::content::stock_write;
-use crate::fixture::{signal, wait_for};
+use crate::fixture::{signal, text, wait_for};
+use crate::session::Session;
 use rusqlite::Connection;
 use rustix::process::Signal;
 use std::fs;
@@ -18,11 +19,16 @@ const MAIN: &str = "data/main.db";
 const TENANT: &str = "data/tenant/a.db";
 const WARNING: &str = "was deleted or renamed while it was open";
 
-fn with_open_tenant(flags: &str, mode: &str) -> (Place, Gated, Connection) {
+fn with_tenant(flags: &str) -> (Place, Gated) {
     let place = Place::new(Kind::Folder);
     create(&place, MAIN, 1);
     create(&place, TENANT, 1);
     let gated = place.gated(&format!("URL data/ {flags}"));
+    (place, gated)
+}
+
+fn with_open_tenant(flags: &str, mode: &str) -> (Place, Gated, Connection) {
+    let (place, gated) = with_tenant(flags);
     let open = Connection::open(place.path(TENANT)).expect("it opens");
     open.execute_batch(&format!("PRAGMA journal_mode = {mode}; {}", insert(2))).expect("it commits");
     confirm(&gated);
@@ -334,13 +340,18 @@ fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn transaction_that_outlasts_the_deletion_of_its_database_is_stored() {
     for (mode, suffixes) in [("DELETE", &[""][..]), ("WAL", &["-wal", "-shm", ""])] {
-        let (place, gated, open) = with_open_tenant("", mode);
-        open.execute_batch(&format!("BEGIN; {}", insert(3))).unwrap();
+        let (place, gated) = with_tenant("");
+        // In a process of its own. Another test's child could inherit the journal here, and hide that it was closed.
+        let mut open = Session::python();
+        open.open("main", text(&place.path(TENANT))).unwrap();
+        open.all(&[&format!("PRAGMA journal_mode = {mode}"), &insert(2)]);
+        confirm(&gated);
+        open.all(&["BEGIN", &insert(3)]);
         confirm(&gated);
         unseen(&gated, || {
             delete_files(&place, suffixes);
-            open.execute_batch("COMMIT").unwrap();
-            drop(open);
+            open.all(&["COMMIT"]);
+            open.close("main");
         });
         confirm(&gated);
         assert_eq!(place.restored("URL/tenant/a.db"), "1,2,3", "{mode}");

@@ -374,3 +374,20 @@ fn value_that_was_changed_back_is_no_lost_write_without_a_reboot() {
     site.sql(&site.file, &[], ROWS).fails(0, &["warning: some of its pages"]);
     assert_eq!(site.restored(ROWS), "1");
 }
+
+/// SQLite applies such a journal too, and nothing tells it from the file's own.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn adoption_warns_of_a_hot_journal_and_its_advice_gives_the_backup() {
+    let site = Site::start();
+    let backup = site.path("backup.db");
+    stock_write(&backup, &format!("{CREATE}; {}", insert(2)));
+    stock_write(&site.file, "PRAGMA journal_mode = DELETE");
+    let spill = "PRAGMA cache_size = 1; BEGIN; UPDATE t SET n = 9; INSERT INTO t VALUES (zeroblob(200000))";
+    ProcessOutput::of(program(SHELL).args([text(&site.file), spill, ".system kill -9 $PPID"]), b"");
+    fs::copy(&backup, &site.file).unwrap();
+    site.sql(&site.file, &["--adopt"], ROWS).fails(0, &["warning: its -journal", "copy the file again"]);
+    fs::copy(&backup, &site.file).unwrap();
+    assert!(!site.sql(&site.file, &["--adopt"], ROWS).fails(0, &[]).contains("-journal"));
+    assert_eq!(site.restored(ROWS), "1,2");
+}

@@ -254,7 +254,7 @@ fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>, old: &Path) -> i
         handover::keep(&**disk, &context.mirror, old, &record)?;
         context.notice(format!(
             "{code}: {text}, so it is kept in {}, and the stream's database is used. To replace that with the kept \
-             file, stop capture, copy it back, delete any -wal beside it and run {}",
+             file, stop capture, copy it back, delete any -wal or -journal beside it and run {}",
             record.path.display(),
             advice::adopt(context, &meta.binding.url)
         ));

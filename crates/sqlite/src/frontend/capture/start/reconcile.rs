@@ -41,6 +41,7 @@ pub(in crate::frontend::capture) fn plan_offline(context: &Context, meta: &Meta)
 /// The mirror's file holds all its commits.
 pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, reads: Reads) -> Result<Plan> {
     let mut found = Examination::new(context, meta, stream, reads)?;
+    warn_of_hot_journal(context, &found);
     // Two equal files vouch for each other. Otherwise damage to the mirror would pass for a change of the source, or be
     // copied over it.
     if found.facts.file != File::Equal && reads != Reads::OnlyToCompare && !found.is_mirror_verified {
@@ -82,6 +83,18 @@ pub(super) fn plan(context: &Context, meta: &Meta, stream: Stream, reads: Reads)
 fn keep(found: Examination) -> Plan {
     let (image, difference) = found.image.zip(found.difference).expect("a kept file was compared");
     Plan::Continue(Box::new(image), difference)
+}
+
+/// SQLite applies a journal to whatever file has its name, and nothing shows which file it was written for.
+fn warn_of_hot_journal(context: &Context, found: &Examination) {
+    let has_hot_journal = found.image.as_ref().is_some_and(|image| image.snapshot.view.has_hot_journal());
+    if context.options.adopt && has_hot_journal && !found.facts.is_open {
+        context.notice(
+            "warning: its -journal has an interrupted transaction, and is applied to it. If you have copied this file over \
+             a database that had crashed, the result is a mix of both. Then copy the file again, delete any -journal \
+             beside it, and repeat this command",
+        );
+    }
 }
 
 /// Without a power loss or a copy, the application has more likely changed a value back than lost a write.

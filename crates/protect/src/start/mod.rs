@@ -34,7 +34,7 @@ use highwater_client::code::{Code, Coded as _};
 use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{
     DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload, has_unsent_replacement,
-    is_unlogged_successor,
+    is_unlogged_successor, key_flag,
 };
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -270,11 +270,16 @@ impl Start<'_> {
         if error.kind() == Code::Damaged
             && let Error::Capture(condition) = &mut error
         {
+            condition.message += ". To lose nothing, let the machine that wrote last repair it first";
             if name.is_in_directory() {
                 report_damaged_database(&name.ownership.url, &name.relative, &self.config.options);
+            } else {
+                // Only a directory's writer reads what others have found.
+                let verify = format!("highwater db verify PATH{}", key_flag(&name.url));
+                condition.message +=
+                    &format!(": run `{verify}` there with the path of its file, and keep or start `protect`");
             }
-            condition.message += ". To lose nothing, let the machine that wrote last repair it first. Without that machine, \
-                restore what is intact, and protect it under a new URL";
+            condition.message += ". Without that machine, restore what is intact, and protect it under a new URL";
             if is_database(&OsFiles::default(), &name.file) {
                 condition.message += ". If this is that machine, keep its files, and start with a new URL and --adopt";
             }

@@ -1,5 +1,6 @@
 //! Follows each piece of advice in capture's messages to the letter, and checks the data afterwards.
 
+use super::place::{Kind, Place};
 use super::site::{CREATE, ROWS, Site, follow, insert};
 use crate::content::{stock, stock_write};
 use crate::fixture::{highwater, text};
@@ -141,4 +142,24 @@ fn restored_server() {
     fs::rename(&site.file, site.path("moved.db")).unwrap();
     fs::rename(site.private(""), site.path("moved.db-capture")).unwrap();
     assert_rows(&site, "4");
+}
+
+/// Regression: the advice was to let the last writer repair it, which found nothing in a single database.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn corrupt_object_is_repaired_by_the_machine_that_wrote_last() {
+    let place = Place::new(Kind::Folder);
+    for sql in [CREATE, &insert(2)] {
+        place.sql("URL app.db", "app.db", sql).ok();
+    }
+    let last = place.last_slot();
+    let mut bytes = fs::read(&last).unwrap();
+    bytes[100] ^= 1;
+    fs::write(last, bytes).unwrap();
+
+    let refused = place.run("protect URL new/app.db -- true");
+    let refusal = refused.fails(1, &["damaged", "machine that wrote last"]);
+    place.follow(&refusal.replace("PATH", "app.db"), "verify").fails(1, &["damaged"]);
+    place.run("protect URL app.db -- true").ok();
+    assert_eq!(place.sql("URL new/app.db", "new/app.db", ROWS).ok(), "1,2\n");
 }

@@ -179,6 +179,12 @@ impl Place {
         self.folder.path().join(name)
     }
 
+    /// The object with the last batch of a single database in a directory.
+    pub fn last_slot(&self) -> PathBuf {
+        let entries = |folder: PathBuf| fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+        entries(self.path("replica/app")).flat_map(|folder| entries(folder.join("log"))).max().expect("a slot")
+    }
+
     /// The arguments as a shell would split them. `URL` stands for the place's.
     pub fn command(&self, line: &str) -> Command {
         let words = shlex::split(line).expect("valid words");

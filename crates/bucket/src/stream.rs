@@ -123,6 +123,10 @@ impl Stream {
         self.memory.locked().slot_ending_at(end)
     }
 
+    pub fn claimant(&self) -> Option<String> {
+        self.memory.locked().root.as_ref()?.claimant.clone()
+    }
+
     fn incarnation(&self) -> Option<Incarnation> {
         self.memory.locked().root.as_ref().map(|root| root.incarnation)
     }

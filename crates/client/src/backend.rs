@@ -19,6 +19,9 @@ use std::fmt::Debug;
 use std::path::Path;
 use std::time::Duration;
 
+/// A claim ends with this many bytes that name its writer.
+pub const CLAIMANT_BYTES: usize = 16;
+
 /// A process's access to buckets.
 pub trait Buckets: Send + Sync {
     /// Sends no request. `timeout` is the timeout without progress.
@@ -103,6 +106,11 @@ pub trait Backend: Debug + Send + Sync {
     /// Where the append that ends at `end` begins, if a listing has shown that. It makes no request.
     fn append_ending_at(&self, _end: Offset) -> Option<Offset> {
         None
+    }
+    /// Whether the last claim ends with these bytes, as of the last [`Self::head`]. It makes no request, and is `false` if
+    /// in doubt.
+    fn is_claimed_by(&self, _claimant: &[u8; CLAIMANT_BYTES]) -> bool {
+        false
     }
     fn read(&self, read: &Read) -> Answer<ReadResponse>;
     fn delete(&self, incarnation: Option<Incarnation>) -> Answer<Written>;

@@ -11,6 +11,7 @@ mod coverage;
 mod deployments;
 mod differential;
 mod directories;
+mod divergence;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod downloads;
 mod empty_starts;

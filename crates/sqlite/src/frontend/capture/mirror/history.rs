@@ -180,6 +180,10 @@ impl Past {
         self.commits.iter().rfind(|(_, found)| *found == checksum).map(|(lsn, _)| *lsn)
     }
 
+    pub fn checksum_of(&self, lsn: u64) -> Option<u64> {
+        self.commits.iter().rfind(|(found, _)| *found == lsn && lsn > 0).map(|(_, checksum)| *checksum)
+    }
+
     pub fn was_replaced(&self, page_hash: u64) -> bool {
         self.pages.binary_search(&page_hash).is_ok()
     }

@@ -5,6 +5,7 @@
 
 pub(super) mod copying;
 mod decision;
+mod divergence;
 mod download;
 mod examine;
 pub(super) mod install;
@@ -258,6 +259,7 @@ impl Start<'_> {
             // Without `meta` it cannot be used, but it may be the only copy of its last commits.
             survey.mirror = MirrorState::Damaged;
         }
+        let context = &*self.context;
         if matches!(survey.mirror, MirrorState::Usable | MirrorState::Repairable) {
             return Ok(survey);
         }
@@ -277,7 +279,7 @@ impl Start<'_> {
         Ok(Survey { found: Some(found), ..survey })
     }
 
-    fn catch_up(&self, survey: &mut Survey) -> Result<()> {
+    fn catch_up(&mut self, survey: &mut Survey) -> Result<()> {
         let context = &*self.context;
         let before = mirror::recover(context)?;
         // Must precede catching up. An interrupted start's value stays, because the source is still where it was then.
@@ -292,6 +294,14 @@ impl Start<'_> {
                 "warning: its bucket has lost its last commits or its last claim, which is repaired from this disk",
             );
             caught_up = stream::catch_up(context, self.url, Some(&before))?;
+        }
+        if caught_up == CatchUp::Diverged {
+            context
+                .notice("warning: its stream has gone back to older data, and another machine has written to it since");
+            self.retention = super::Retention::load(context);
+            self.retired = Some(rebuild::retire(context, true)?);
+            survey.meta = None;
+            return Ok(());
         }
         survey.mirror = if caught_up == CatchUp::Replaced { MirrorState::Orphaned } else { MirrorState::Usable };
         survey.stream = if caught_up == CatchUp::Unreachable { Stream::Unreadable } else { Stream::Database };

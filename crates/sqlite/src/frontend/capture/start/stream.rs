@@ -1,7 +1,8 @@
 //! A start's requests to the stream: catching the mirror up, and claiming.
 
+use super::divergence::{has_next_batch, has_other_last_batch};
 use super::download::restore_mirror;
-use crate::formats::batch::{HEADER_BYTES, Header};
+use crate::formats::batch::HEADER_BYTES;
 use crate::formats::meta::Meta;
 use crate::frontend::capture::context::{CaptureError, Context, Options, Result};
 use crate::frontend::capture::mirror::Mirror;
@@ -92,6 +93,8 @@ pub(super) enum CatchUp {
     Unreachable,
     /// The URL serves another stream or history.
     Replaced,
+    /// The stream was taken back, and has another machine's commits in place of the mirror's.
+    Diverged,
 }
 
 /// Restores the mirror, or catches it up from `before`.
@@ -135,11 +138,8 @@ pub(super) fn catch_up(context: &Context, url: &str, before: Option<&Meta>) -> R
                 return Ok(CatchUp::Unreachable);
             }
             (Ok(Prepared::CaughtUp(CaughtUp { set_aside: Some(set_aside), .. })), _) => context.notice(set_aside),
-            (Ok(Prepared::CaughtUp(_)), Some(before)) if !stream_has(context, before)? => {
-                // A source at that commit is then its only copy, and must not count as only behind.
-                State::update(context, State::forget_mirror)?;
-            }
-            (Ok(_), _) => {}
+            (Ok(_), Some(before)) => return check_history(context, before),
+            (Ok(_), None) => {}
         }
         return Ok(CatchUp::Current);
     }
@@ -151,20 +151,20 @@ pub(in crate::frontend::capture) fn download_now(context: &Context, url: &str) -
     Ok(restore_as(&context.disk, url, &context.mirror.database, RestoreMode::Bound, context.client(), &mut report)?.lsn)
 }
 
-/// Whether the stream had the last commit of a mirror that has caught up since. A server that was rolled back without
-/// a marker, and then written to, has not.
-fn stream_has(context: &Context, before: &Meta) -> Result<bool> {
-    // A replay verifies each commit against the one before, and keeps the lineage.
+/// Checks that the stream had the last commit of a mirror that is current now.
+fn check_history(context: &Context, before: &Meta) -> Result<CatchUp> {
+    let remote = remote(context, &before.binding.url)?;
+    // Without retries, so that an outage which has just begun does not delay the start twice.
+    let has_other_history = has_other_last_batch(context, &remote.clone().until(Some(Instant::now())), before);
+    // A replay keeps the lineage, and a download begins another.
     if open_meta(&*context.disk, &context.mirror)?.1.binding.lineage == before.binding.lineage {
-        return Ok(true);
+        return Ok(if has_other_history { CatchUp::Diverged } else { CatchUp::Current });
     }
-    let read =
-        remote(context, &before.binding.url)?.read(before.stream_end, HEADER_BYTES as u64, before.binding.incarnation);
-    Ok(match read {
-        Ok(next) => next.body.first_chunk().is_some_and(|header| Header::decode(header).is_ok()),
-        // Retention has dropped that commit on purpose.
-        Err(error) => matches!(error, StreamError::Retained { .. }),
-    })
+    if has_other_history || !has_next_batch(&remote, before) {
+        // A source at that commit is then its only copy, and must not count as only behind.
+        State::update(context, State::forget_mirror)?;
+    }
+    Ok(CatchUp::Current)
 }
 
 /// Whether only the mirror's own claims follow its end in the stream, as when a run has ended before their response.

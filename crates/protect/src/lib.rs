@@ -46,6 +46,7 @@ mod links;
 mod machine;
 mod member;
 mod metrics;
+mod missing_members;
 pub mod names;
 mod notices;
 pub mod ownership;
@@ -62,7 +63,6 @@ pub mod supervisor;
 #[cfg(test)]
 mod tests;
 mod tree;
-mod unrestored;
 pub mod verdict;
 mod words;
 

@@ -4,9 +4,9 @@ use crate::error::Result;
 use crate::files::{Running, request_repair};
 use crate::inventory::DirectoryRecord;
 use crate::member::{Database, Directory, Registry};
+use crate::missing_members::MissingMembers;
 use crate::ownership::Ownership;
 use crate::record::{self, FILES};
-use crate::unrestored::Unrestored;
 use highwater_base::Lock as _;
 use highwater_disk::OsDisk;
 use highwater_sqlite::capture::{DirectoryAccess, Findings, WriterRecord, mirror_of};
@@ -31,27 +31,18 @@ pub(crate) struct Roster {
     /// The commits with which an adoption is stored, until the record no longer shows it.
     adopted: Option<Vec<(Arc<Database>, u64)>>,
     /// Present after a start in an outage.
-    unrestored: Option<Unrestored>,
+    missing: Option<MissingMembers>,
 }
 
 impl Roster {
     pub fn new(ownership: Arc<Ownership>, registry: Arc<Registry>, recorded: BTreeSet<String>) -> Self {
-        Self {
-            ownership,
-            registry,
-            recorded,
-            access: None,
-            read_at: None,
-            intact: None,
-            adopted: None,
-            unrestored: None,
-        }
+        Self { ownership, registry, recorded, access: None, read_at: None, intact: None, adopted: None, missing: None }
     }
 
     /// For a start that could not list its URL. Fails the verdict if the record has members that this disk lacks.
-    pub fn expect_unrestored(&mut self, directory: &Directory) {
+    pub fn look_for_missing_members(&mut self, directory: &Directory) {
         let members = Vec::from_iter(self.registry.databases.locked().iter().map(|it| it.name.relative.clone()));
-        self.unrestored.insert(Unrestored::new(directory)).note_members(members);
+        self.missing.insert(MissingMembers::new(directory)).note_members(members);
     }
 
     /// Ends the record's adoption once all that the start has found is stored.
@@ -87,8 +78,8 @@ impl Roster {
         if members == self.recorded && access == self.access && !must_read && !ends_adoption {
             return;
         }
-        if let Some(unrestored) = &mut self.unrestored {
-            unrestored.note_members(members.iter().cloned());
+        if let Some(missing) = &mut self.missing {
+            missing.note_members(members.iter().cloned());
         }
         let updated = self.ownership.update_record(Duration::ZERO, |record| {
             // Without a host, the record has been deleted together with its directory.
@@ -140,7 +131,7 @@ impl Roster {
         } else {
             record::condition(&self.ownership.url, record)
         };
-        let condition = condition.or_else(|| self.unrestored.as_ref()?.condition(record));
+        let condition = condition.or_else(|| self.missing.as_ref()?.condition(record));
         let before = std::mem::replace(&mut *self.registry.whole_condition.locked(), condition.clone());
         if before != condition {
             for database in self.registry.databases.locked().clone() {

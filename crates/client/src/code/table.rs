@@ -227,7 +227,8 @@ codes! {
         "Wait for the writer's first upload.";
     DatabaseMissing "database_missing" Missing NotFound
         "The file does not exist. A start fails instead of running on nothing because of `--must-exist`, a \
-         Litestream replica, or an unfinished upload or move. As a verdict, a part of the directory was lost."
+         Litestream replica, or an unfinished upload or move. As a verdict, a part of the directory was lost, or was not \
+         restored by a start in an outage."
         "Correct the path or the URL, or bring the database as the message says.";
     Retained "retained" Missing Failed
         "Retention has removed the requested commit or time."

@@ -1,5 +1,7 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
+mod losses;
+
 use super::outage::outlast;
 use super::pattern_warnings::{warn_of_dropped, warn_of_newly_excluded, warn_of_unrestored};
 use super::{Planned, Ready, Start, adoption, clashes, empty, moved, unfinished, unsent, vacated};
@@ -13,7 +15,7 @@ use crate::member::{Database, Directory, Named};
 use crate::names::stream_url;
 use crate::ownership::{Nesting, owners_below};
 use crate::platform::Watcher;
-use crate::record::{FILES, describe_loss, is_without_root, warn_if_damaged};
+use crate::record::{FILES, is_without_root, warn_if_damaged};
 use crate::roster::Roster;
 use crate::tree::classify::has_stream;
 use crate::tree::exclude::Exclusions;
@@ -23,7 +25,7 @@ use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     DirectoryStream, Started, UnusedFolder, WriterRecord, awaits_first_upload, create_directories, holds_database,
 };
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::ReadDir;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -287,7 +289,7 @@ impl DirectoryStart<'_> {
         }
         // A catalog does its own comparison after the outage.
         if !is_listed && self.files.is_none() {
-            roster.expect_unrestored(directory);
+            roster.look_for_missing_members(directory);
         }
         Ok(Ready {
             stream: Some(stream),
@@ -375,66 +377,6 @@ impl DirectoryStart<'_> {
     fn has_empty_stream(&self, file: &Path) -> bool {
         let holds = |name: Named| holds_database(&name.url, &self.start.config.options);
         self.directory.name(file).is_ok_and(|name| holds(name).is_ok_and(|holds| !holds))
-    }
-
-    /// Names the members of which nothing is stored, and returns for each whether this disk has it.
-    fn find_losses(
-        &self,
-        record: &WriterRecord,
-        captured: &BTreeSet<PathBuf>,
-        remembered: &Remembered,
-    ) -> BTreeMap<String, bool> {
-        let Directory { root, ownership, .. } = self.directory;
-        let mut losses = BTreeMap::new();
-        for member in record.members.difference(&self.stored) {
-            log!("warning: {}", describe_loss(&ownership.url, member));
-            let file = root.join(member);
-            if member == FILES {
-                losses.insert(member.clone(), remembered.had_files_at(&ownership.url));
-            } else if !self.tree.is_excluded(&file) {
-                losses.insert(member.clone(), captured.contains(&file));
-            }
-        }
-        losses
-    }
-
-    /// The program may create an empty member of that name next, which would hide the loss.
-    fn record_losses(&self, losses: &BTreeMap<String, bool>, record: &mut WriterRecord) {
-        if losses.is_empty() {
-            return;
-        }
-        // A member that is younger than the first listing has been restored since.
-        let mut restored = self.start.databases();
-        restored.retain(|it| it.name.is_in_directory() && matches!(it.capture.started(), Started::Restored(_)));
-        let is_lost = |member: &&String| !restored.iter().any(|it| it.name.relative == **member);
-        let edit = |record: &mut WriterRecord| {
-            record.lost.extend(losses.keys().filter(is_lost).cloned());
-            record.lost_history.extend(losses.keys().filter(is_lost).cloned());
-            record.lost.retain(|member| losses.get(member) != Some(&true));
-        };
-        edit(record);
-        if let Err(error) = self.directory.ownership.update_record(self.start.config.options.timeout, edit) {
-            log!("warning: the loss cannot be recorded: {error}");
-        }
-    }
-
-    /// Only a directory that has the files may take the place of a catalog whose root is lost. Returns whether it does.
-    fn abandon_lost_catalog(&self, remembered: &Remembered) -> bool {
-        let (ownership, options) = (&self.directory.ownership, &self.start.config.options);
-        let url = &ownership.url;
-        if !options.adopt || !remembered.had_files_at(url) || !self.start.catalog.abandon_remains(url) {
-            return false;
-        }
-        log!(
-            "warning: the root of {url} is lost, so the files here begin a new history, without any that are missing or \
-             excluded. The earlier objects stay, and count again if the provider restores their root"
-        );
-        let recorded =
-            ownership.update_record(options.timeout, |record| _ = record.lost_history.insert(FILES.to_owned()));
-        if let Err(error) = recorded {
-            log!("warning: the loss cannot be recorded: {error}");
-        }
-        true
     }
 
     /// Precedes the start of any database, whose commits must then wait for their files.

@@ -13,13 +13,13 @@ use highwater_client::code::Code;
 use highwater_sqlite::capture::{Condition, WriterRecord, key_flag, quoted};
 use std::collections::BTreeSet;
 
-pub(crate) struct Unrestored {
+pub(crate) struct MissingMembers {
     directory: Directory,
     /// The names that this disk has had. The program itself has deleted or renamed any that is missing now.
     known: BTreeSet<String>,
 }
 
-impl Unrestored {
+impl MissingMembers {
     pub fn new(directory: &Directory) -> Self {
         let known = directory.ownership.unrecorded_renames.locked().iter().map(|(name, _)| name.clone()).collect();
         Self { directory: directory.clone(), known }

@@ -140,6 +140,11 @@ impl<F: Files, H: Host> Driver<F, H> {
                 }
                 // A response confirms that its old name is gone, and so must wait until that is recorded.
                 let is_renamed = is_removed && host.awaits_record_of_rename(&member.handle);
+                if is_renamed {
+                    tree.renamed.insert(member.file.clone());
+                } else {
+                    tree.renamed.remove(&member.file);
+                }
                 is_removed.then_some(if is_renamed { Input::Renamed(member.file) } else { Input::Removed(member.file) })
             }
             (Output::Conclude(member), _) => host.conclude(&member.handle).then_some(Input::Concluded(member.id)),

@@ -4,7 +4,7 @@ use crate::error::Error;
 use crate::files::{Remembered, Status};
 use crate::leftovers::has_departed;
 use crate::names::stream_url;
-use crate::tree::classify::{CAPTURE_SUFFIX, DIRECTORY_RECORD, has_replaced_database, with_suffix};
+use crate::tree::classify::{CAPTURE_SUFFIX, DIRECTORY_RECORD, with_suffix};
 use crate::tree::exclude::Exclusions;
 use crate::tree::files::OsFiles;
 use crate::tree::{Tree, Uncovered};
@@ -158,9 +158,7 @@ impl Inventory {
         }
         let is_unfinished = |file: &PathBuf| {
             let awaits_capture = is_left_out(file) == Some(false) && !inventory.replicated.contains(file);
-            let is_download =
-                || !has_replaced_database(&OsFiles::default(), file) && UnfinishedCopy::find(file, None).is_some();
-            awaits_capture && (capture::awaits_first_commit(file) || is_download())
+            awaits_capture && (capture::awaits_first_commit(file) || UnfinishedCopy::find(file, None).is_some())
         };
         let unfinished = found.databases.extract_if(.., is_unfinished);
         found.uncovered.extend(unfinished.map(|file| (file, Uncovered::Incomplete)));

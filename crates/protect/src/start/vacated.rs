@@ -37,6 +37,7 @@ pub(super) fn leave_out_renamed(
         launcher.setup.add_predecessor(&file, end);
         files.remove(&file);
         tree.freed.insert(file.clone());
+        tree.renamed.insert(file.clone());
         tree.revisited.insert(file);
     }
     Ok(())

@@ -193,11 +193,6 @@ pub(crate) fn has_stream(files: &impl Files, file: &Path) -> bool {
     may_exist(files, &with_suffix(file, "-capture/mirror-highwater/meta")) || is_bound(files, file)
 }
 
-/// For a file that is not captured. A database that it has replaced leaves its capture folder, unlike a deleted one.
-pub(crate) fn has_replaced_database(files: &impl Files, file: &Path) -> bool {
-    files.exists(&with_suffix(file, CAPTURE_SUFFIX))
-}
-
 /// Whether it has a stream through the extension.
 pub(super) fn is_bound(files: &impl Files, file: &Path) -> bool {
     may_exist(files, &with_suffix(file, "-highwater/meta"))

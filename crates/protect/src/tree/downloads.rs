@@ -3,7 +3,7 @@
 //! Such a file has no commit to protect, so it holds no response and gets no restore point. But SQLite can commit to the
 //! part that has arrived. So it is held back only on evidence that SQLite has not written it.
 
-use super::classify::{HEADER_BYTES, SQLITE_SUFFIXES, Uncovered, has_replaced_database, without_suffix};
+use super::classify::{HEADER_BYTES, SQLITE_SUFFIXES, Uncovered, without_suffix};
 use super::files::Files;
 use super::walk::Found;
 use super::writers::Writers;
@@ -17,8 +17,9 @@ pub(super) struct Examination<'a> {
     pub walked: &'a BTreeSet<PathBuf>,
     /// Those whose `-journal`, `-wal` or `-shm` has had an event.
     pub journaled: &'a BTreeSet<PathBuf>,
-    /// The names that databases have left.
-    pub freed: &'a BTreeSet<PathBuf>,
+    /// The databases under whose names a start would restore another. An unfinished one may be a failed copy over that,
+    /// so it must fail the verdict like any damaged replacement.
+    pub taken: &'a BTreeSet<PathBuf>,
     /// The catalog covers what is no database, and reports mappings itself.
     pub has_catalog: bool,
 }
@@ -52,10 +53,6 @@ impl Downloads {
         self.held_back.iter().filter(|(_, it)| it.has_writer || it.is_provisional).map(|(file, _)| file)
     }
 
-    pub fn is_held_back(&self, file: &Path) -> bool {
-        self.held_back.contains_key(file)
-    }
-
     /// Whether the next examination should follow at once, before a second chunk looks like a second writer.
     pub fn has_provisional(&self) -> bool {
         self.held_back.values().any(|download| download.is_provisional)
@@ -81,11 +78,7 @@ impl Downloads {
                     .insert(file.clone(), Download { header: None, copy: None, has_writer, is_provisional: false });
             }
         }
-        for file in found.databases.clone() {
-            // A catalog would store it as a plain file, and a start would then not restore the database of that name.
-            if examination.has_catalog && (examination.freed.contains(&file) || has_replaced_database(files, &file)) {
-                continue;
-            }
+        for file in &found.databases - examination.taken {
             let header = header(files, &file);
             let earlier = earlier.get(&file);
             let known = earlier.filter(|earlier| earlier.header.is_some());
@@ -130,9 +123,7 @@ impl Downloads {
             note!("{} is not a complete database, and is captured once it is", file.display());
         }
         found.databases.remove(file);
-        // It may be a failed copy over the database that a restore would give, so it fails the verdict.
-        let reason = if has_replaced_database(files, file) { Uncovered::NoStream } else { Uncovered::Incomplete };
-        found.uncovered.insert(file.to_owned(), reason);
+        found.uncovered.insert(file.to_owned(), Uncovered::Incomplete);
         let download = Download {
             header,
             copy: Some(copy),

@@ -46,6 +46,8 @@ pub(crate) struct Tree<F> {
     pub revisited: BTreeSet<PathBuf>,
     /// The names that databases have left, under which an empty file is a database too.
     pub freed: BTreeSet<PathBuf>,
+    /// Those of them that no start restores, because their databases are under other names.
+    pub renamed: BTreeSet<PathBuf>,
     /// The symbolic links to outside folders through which a database is captured.
     followed: BTreeSet<PathBuf>,
     /// The header with which each [unsupported](Uncovered::Unsupported) database was found.
@@ -76,6 +78,7 @@ impl<F: Files> Tree<F> {
             doubtful: BTreeMap::new(),
             revisited: BTreeSet::new(),
             freed: BTreeSet::new(),
+            renamed: BTreeSet::new(),
             followed: BTreeSet::new(),
             headers: BTreeMap::new(),
             has_catalog: false,
@@ -216,8 +219,13 @@ impl<F: Files> Tree<F> {
         let may_be_renamed = changes.has_removal || self.has_just_removed;
         self.has_just_removed = changes.has_removal;
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
+        let is_taken = |file: &&PathBuf| {
+            let has_had_database = self.freed.contains(*file) || self.files.exists(&with_suffix(file, CAPTURE_SUFFIX));
+            has_had_database && !self.renamed.contains(*file)
+        };
+        let taken = BTreeSet::from_iter(found.databases.iter().filter(is_taken).cloned());
         let examination =
-            Examination { walked: &changed, journaled: &journaled, freed: &self.freed, has_catalog: self.has_catalog };
+            Examination { walked: &changed, journaled: &journaled, taken: &taken, has_catalog: self.has_catalog };
         self.downloads.hold_back(&mut self.files, &examination, &mut found);
         changes.is_provisional = self.downloads.has_provisional();
         changes.created = self.account(&changed, found);
@@ -275,8 +283,7 @@ impl<F: Files> Tree<F> {
     pub fn recheck<M>(&mut self, members: &BTreeMap<PathBuf, M>) -> Result<BTreeSet<PathBuf>> {
         let next = self.recheck_turn + RECHECKS_MAX;
         self.recheck_turn = if next < self.doubtful.len() { next } else { 0 };
-        let due = self.doubtful.keys().skip(self.recheck_turn).take(RECHECKS_MAX);
-        let paths = BTreeSet::from_iter(due.filter(|path| !self.downloads.is_held_back(path)).cloned());
+        let paths = BTreeSet::from_iter(self.doubtful.keys().skip(self.recheck_turn).take(RECHECKS_MAX).cloned());
         let found = self.walk(paths.iter().cloned().collect(), &|file| members.contains_key(file))?;
         Ok(self.account(&paths, found))
     }

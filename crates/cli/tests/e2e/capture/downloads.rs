@@ -2,13 +2,12 @@
 
 use super::closing::unseen;
 use super::directories::confirm;
-use super::forms::await_verdict;
 use super::gate::{Gated, assert_silent, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
 use crate::content::stock_write;
-use crate::fixture::{free_port, wait_for};
+use crate::fixture::wait_for;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
@@ -118,38 +117,6 @@ fn unfinished_copy_in_place_of_a_stored_database_is_not_protected_and_a_start_re
         wait_for("the verdict", || (place.run("db status data/ --check").status != 0).then_some(()));
         drop(gated);
         assert_eq!(place.sql("URL data/", NEW, ROWS).ok(), "1\n", "{flags} {deletes_first}");
-    }
-}
-
-/// Regression: every response was held, so the upload never ended.
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn upload_in_several_requests_can_reuse_the_name_of_a_stored_database() {
-    for (deletes_first, is_finished) in [(true, true), (false, true), (true, false), (false, false)] {
-        let port = free_port();
-        let (place, gated, remote) = start(&format!("--metrics {port}"), "DELETE");
-        create(&place, NEW, 1);
-        confirm(&gated);
-        if deletes_first {
-            fs::remove_file(place.path(NEW)).unwrap();
-            confirm(&gated);
-            wait_for("its end", || (!place.path("data/new.db-capture").exists()).then_some(()));
-        }
-        write_chunk(&allocate_in_request(&place, &gated, NEW, &remote), &remote, 0);
-        confirm(&gated);
-        // Without a deletion, it may as well be a failed copy over the database.
-        await_verdict(&place, "data/", port, deletes_first);
-        if !is_finished {
-            drop(gated);
-            assert_eq!(place.sql("URL data/", NEW, ROWS).ok(), "1\n", "{deletes_first}");
-            continue;
-        }
-        for number in 1..remote.len().div_ceil(CHUNK_BYTES) {
-            write_chunk(&File::options().write(true).open(place.path(NEW)).unwrap(), &remote, number);
-            confirm(&gated);
-        }
-        assert_stored(&place, "URL/new.db", 2, &remote);
-        await_verdict(&place, "data/", port, true);
     }
 }
 

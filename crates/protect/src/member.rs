@@ -21,7 +21,7 @@ use crate::words::warn_of_default_window;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     Capture, Condition, Event, FileGuard, Options, ReplacedFile, ReplacementGuard, Setup, StreamEnd, is_interference,
-    is_unlogged_successor, key_flag, quoted,
+    is_unlogged_successor, is_unsent_successor, key_flag, quoted,
 };
 use highwater_sqlite::engine::Layout;
 use leaving::Left;
@@ -265,7 +265,13 @@ impl Launcher {
         let Launch { name, has_stopped, guard } = launch;
         match &self.directory {
             Some(directory) if name.is_in_directory() => {
-                let old_names = self.old_names_of(&name);
+                let mut old_names = self.old_names_of(&name);
+                // Once another database has joined under an old name, only this record orders their uploads after a kill.
+                if is_unsent_successor(&name.file) {
+                    let recorded = DirectoryRecord::load(&name.file).unwrap_or_default().renamed_from;
+                    old_names =
+                        recorded.into_iter().filter(|(old, _)| *old != name.relative).chain(old_names).collect();
+                }
                 // Its old capture could not tell the new path after a link and a deletion, or has ended with an earlier run.
                 for old in old_names.keys() {
                     self.registry.rotations.note_move(old, &name.relative);

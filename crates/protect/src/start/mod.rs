@@ -33,8 +33,7 @@ use highwater_base::Lock as _;
 use highwater_client::code::{Code, Coded as _};
 use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{
-    DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload, has_unsent_replacement,
-    is_unlogged_successor, key_flag,
+    DirectoryStream, PendingStart, Started, WriterRecord, awaits_first_upload, is_unsent_successor, key_flag,
 };
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -218,7 +217,7 @@ impl Start<'_> {
     fn find_unsent_successors(&self, planned: &[Planned]) -> BTreeSet<PathBuf> {
         let members = planned.iter().map(|it| &it.name).filter(|name| name.is_in_directory());
         let has_catalog = self.launcher.registry.files.get().is_some();
-        let is_unsent = |file: &&PathBuf| !has_catalog && (is_unlogged_successor(file) || has_unsent_replacement(file));
+        let is_unsent = |file: &&PathBuf| !has_catalog && is_unsent_successor(file);
         members.map(|name| &name.file).filter(is_unsent).cloned().collect()
     }
 

@@ -87,6 +87,10 @@ pub(super) fn resume_renames(
         if old_names.is_empty() || is_copied_successor(file) {
             continue;
         }
+        // The order holds even if the old name has been claimed since, or joins the run before this one.
+        for old in old_names.keys() {
+            launcher.registry.rotations.note_move(old, &directory.name(file)?.relative);
+        }
         // Several databases may have left one name, and only the last rename counts.
         old_names.retain(|name, end| !latest.get(name).is_some_and(|later| later.covers(end)));
         latest.extend(old_names.clone());

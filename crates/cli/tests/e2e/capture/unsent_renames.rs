@@ -128,3 +128,44 @@ fn copy_of_the_directory_undoes_both_halves_of_an_unsent_swap() {
     place.run("protect URL copy/ -- true").ok();
     assert_eq!(databases(&place, "copy"), ["app.db 1", "staged.db 7"]);
 }
+
+/// Regression: the middle name joined the run last, so the new database did not wait for it.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rotation_of_two_generations_keeps_its_order_across_restarts() {
+    const OLDER: &str = "data/app.db.1";
+    for starts in [1, 2] {
+        let mut place = Place::new(Kind::Server);
+        create(&place, OLDER, 9);
+        create(&place, LIVE, 1);
+        stock_write(&place.path(LIVE), "CREATE TABLE large AS SELECT randomblob(500000)");
+        let mut gated = place.gated("URL data/");
+        confirm(&gated);
+        place.set_down(true);
+        unseen(&gated, || {
+            rename(&place, OLDER, "data/app.db.2");
+            rename(&place, LIVE, OLDER);
+            create(&place, LIVE, 7);
+        });
+        gated.capture.wait_for("app.db.2 to");
+        drop(gated);
+        place.link.holds_uploads.store(true, SeqCst);
+        place.set_down(false);
+        let mut gated = place.gated("URL data/");
+        for _ in 1..starts {
+            wait_for("the oldest", || (place.run("db verify URL/app.db.2").status == 0).then_some(()));
+            drop(gated);
+            gated = place.gated("URL data/");
+        }
+        let client = respond(&gated);
+        // Long enough for an upload that does not wait.
+        std::thread::sleep(Duration::from_secs(2));
+        assert_eq!(place.restored("URL/app.db"), "1", "{starts}");
+        place.link.holds_uploads.store(false, SeqCst);
+        assert_eq!(line(&client), Ok("saved\n".to_owned()));
+        assert_eq!(
+            ["app.db", "app.db.1", "app.db.2"].map(|name| place.restored(&format!("URL/{name}"))),
+            ["7", "1", "9"]
+        );
+    }
+}

@@ -132,12 +132,13 @@ pub fn is_unlogged_successor(file: &Path) -> bool {
     State::load(&context).is_ok_and(|state| !state.replaces.is_empty() && state.source == context.file_in_place())
 }
 
-/// Whether a start has logged `file` as such a replacement, and its stream is not known to have that commit.
+/// The same, and also if a start has logged that replacement, and its stream is not known to have it.
 #[must_use]
-pub fn has_unsent_replacement(file: &Path) -> bool {
+pub fn is_unsent_successor(file: &Path) -> bool {
     let context = Context::new(file, Options::default());
-    let Some(commit) = State::load(&context).ok().and_then(|state| state.replacement) else { return false };
-    open_meta(&*context.disk, &context.mirror).is_ok_and(|(_, meta)| meta.acknowledged_lsn < commit)
+    let is_unsent =
+        |commit| open_meta(&*context.disk, &context.mirror).is_ok_and(|(_, meta)| meta.acknowledged_lsn < commit);
+    State::load(&context).is_ok_and(|state| state.replacement.is_some_and(is_unsent)) || is_unlogged_successor(file)
 }
 
 /// Like [`is_unlogged_successor`], if `file` is not the one that was seen, as in a copy of its folder. A start does not trust it.

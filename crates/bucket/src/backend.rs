@@ -1,13 +1,13 @@
 //! Gives the client's requests to the protocol, and returns its results.
 
 use crate::error::{Error, Result};
-use crate::format::{Root, State as RootState, claimant_text};
+use crate::format::{Root, State as RootState};
 use crate::protocol::{Appended, End, Log, Manifest};
 use crate::staged::stage;
 use crate::stream::Stream;
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation, Lock as _, Millis, Offset, limits};
-use highwater_client::backend::{self, Backend, CLAIMANT_BYTES, Failure, Owner, Staged, State};
+use highwater_client::backend::{self, Backend, Failure, Owner, Staged, State};
 use highwater_client::snapshot::ChunkId;
 use highwater_client::{
     Answer, Append, Cause, Create, From as ReadFrom, Head, Key, Outcome, ProducerRejection, Read, ReadResponse,
@@ -214,8 +214,8 @@ impl Backend for Handle {
         self.stream.as_ref().ok()?.slot_ending_at(end.0).map(Offset)
     }
 
-    fn is_claimed_by(&self, claimant: &[u8; CLAIMANT_BYTES]) -> bool {
-        self.stream.as_ref().is_ok_and(|stream| stream.claimant() == Some(claimant_text(claimant)))
+    fn claim_of(&self, epoch: u64) -> Option<String> {
+        self.stream.as_ref().ok()?.claim_of(epoch).filter(|claim| !claim.is_empty())
     }
 
     fn body_bytes_max(&self) -> Option<u64> {

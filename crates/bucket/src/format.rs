@@ -3,7 +3,6 @@
 use crate::error::{Error, Result};
 use bytes::Bytes;
 use highwater_base::{Digest, Incarnation};
-use highwater_client::backend::CLAIMANT_BYTES;
 use highwater_client::snapshot::ChunkId;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -42,9 +41,6 @@ pub(crate) struct Root {
     /// The owner's epoch, and the digest of its claim.
     pub epoch: u64,
     pub claim: String,
-    /// The last bytes of that claim in hexadecimal, which name a database's writer. Earlier releases drop them.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub claimant: Option<String>,
     /// The bytes below are in packs or in `kept`, and the others in slots.
     pub packed: u64,
     /// The bytes below may be gone.
@@ -68,11 +64,6 @@ pub(crate) enum State {
     Deleted,
 }
 
-/// The form in which a root has its [`Root::claimant`].
-pub(crate) fn claimant_text(claimant: &[u8; CLAIMANT_BYTES]) -> String {
-    format!("{:032x}", u128::from_be_bytes(*claimant))
-}
-
 /// The current snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Published {
@@ -93,7 +84,6 @@ impl Root {
             state: State::Open,
             epoch: 0,
             claim: String::new(),
-            claimant: None,
             packed: 0,
             retained: 0,
             end: 0,

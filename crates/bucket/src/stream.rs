@@ -123,8 +123,8 @@ impl Stream {
         self.memory.locked().slot_ending_at(end)
     }
 
-    pub fn claimant(&self) -> Option<String> {
-        self.memory.locked().root.as_ref()?.claimant.clone()
+    pub fn claim_of(&self, epoch: u64) -> Option<String> {
+        self.memory.locked().root.as_ref().filter(|root| root.epoch == epoch).map(|root| root.claim.clone())
     }
 
     fn incarnation(&self) -> Option<Incarnation> {

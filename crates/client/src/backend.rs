@@ -19,9 +19,6 @@ use std::fmt::Debug;
 use std::path::Path;
 use std::time::Duration;
 
-/// A claim ends with this many bytes that name its writer.
-pub const CLAIMANT_BYTES: usize = 16;
-
 /// A process's access to buckets.
 pub trait Buckets: Send + Sync {
     /// Sends no request. `timeout` is the timeout without progress.
@@ -107,10 +104,9 @@ pub trait Backend: Debug + Send + Sync {
     fn append_ending_at(&self, _end: Offset) -> Option<Offset> {
         None
     }
-    /// Whether the last claim ends with these bytes, as of the last [`Self::head`]. It makes no request, and is `false` if
-    /// in doubt.
-    fn is_claimed_by(&self, _claimant: &[u8; CLAIMANT_BYTES]) -> bool {
-        false
+    /// What identifies the claim of `epoch`, if that was the last one at the last request. It makes no request.
+    fn claim_of(&self, _epoch: u64) -> Option<String> {
+        None
     }
     fn read(&self, read: &Read) -> Answer<ReadResponse>;
     fn delete(&self, incarnation: Option<Incarnation>) -> Answer<Written>;

@@ -3,7 +3,7 @@
 use super::read::Tail;
 use super::{ATTEMPTS_MAX, End, Log, require_owner};
 use crate::error::{Error, Result};
-use crate::format::{Root, State, claimant_text};
+use crate::format::{Root, State};
 use crate::location::join;
 use futures_util::future;
 use highwater_base::planted::{Bug, active};
@@ -113,7 +113,6 @@ impl Log<'_> {
             if root.epoch < epoch {
                 root.epoch = epoch;
                 root.claim = digest.clone();
-                root.claimant = body.last_chunk().map(claimant_text);
             }
             require_owner(root, epoch)?;
             if root.claim == digest { Ok(()) } else { Err(Error::Fenced(root.epoch)) }

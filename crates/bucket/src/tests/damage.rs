@@ -198,14 +198,6 @@ fn objects_of_format_version_1_decode() {
 }
 
 #[test]
-fn root_with_a_claimant_is_read_and_written_unchanged() {
-    let stored = include_bytes!("../../golden/root-1-claimant.json");
-    let root = Root::decode(stored).unwrap();
-    assert_eq!(root.claimant, Some(crate::format::claimant_text(&std::array::from_fn(|at| at as u8))));
-    assert_eq!(root.encode(), stored);
-}
-
-#[test]
 fn owner_confirms_nothing_in_a_bucket_that_was_rolled_back_and_claimed_again() {
     let (provider, _) = filled(None);
     let (earlier, owner) = (provider.store.contents().clone(), Mutex::default());

@@ -1,13 +1,17 @@
 //! A bucket or a server that was taken back without a marker, and then written to by another machine.
 
+use super::gate::respond;
 use super::place::{Kind, Place};
 use super::site::{CREATE, ROWS, insert};
-use crate::content::stock;
+use crate::content::{stock, stock_write};
 use crate::fixture::copy_folder;
 use std::fs;
+use std::path::Path;
+
+const OWN: &str = "own/app.db";
 
 /// Changes the files of the bucket, or those of the server while it is down.
-fn with_store(place: &mut Place, kind: Kind, change: impl FnOnce(&std::path::Path)) {
+fn with_store(place: &mut Place, kind: Kind, change: impl FnOnce(&Path)) {
     if kind == Kind::Folder {
         return change(&place.path("replica"));
     }
@@ -26,11 +30,37 @@ fn end(place: &Place, kind: Kind) -> String {
     format!("{:?} {}", last.file_name(), last.metadata().expect("it exists").len())
 }
 
-/// Commits each row in a run of its own. All those commits have one size, so two histories can have one length.
-fn write(place: &Place, file: &str, rows: &[u64]) {
+/// Runs `protect` once for each row. Its commits all have one size, and a run without a row adds only a claim.
+fn write(place: &Place, file: &str, rows: &[Option<u64>]) {
     for row in rows {
-        place.sql(&format!("URL {file}"), file, &format!("UPDATE t SET n = {row}")).ok();
+        let sql = row.map_or(ROWS.to_owned(), |row| format!("UPDATE t SET n = {row}"));
+        place.sql(&format!("URL {file}"), file, &sql).ok();
     }
+}
+
+/// [`OWN`] has the row 2. The stream is as long, and has the row 3 from the `other` machine, which may have a `copy` of the disk.
+fn diverged(kind: Kind, other: &str, ends_with_claim: bool) -> Place {
+    let mut place = Place::new(kind);
+    let earlier = place.path("earlier");
+    let runs = |row| if ends_with_claim { vec![Some(row), None] } else { vec![Some(row)] };
+    place.sql(&format!("URL {OWN}"), OWN, &format!("{CREATE}; UPDATE t SET n = 9")).ok();
+    with_store(&mut place, kind, |store| copy_folder(store, &earlier));
+    copy_folder(&place.path("own"), &place.path("copy"));
+    write(&place, OWN, &runs(2));
+    let own_end = end(&place, kind);
+    with_store(&mut place, kind, |store| {
+        fs::remove_dir_all(store).expect("it can be removed");
+        fs::rename(&earlier, store).expect("it can be renamed");
+    });
+    write(&place, other, &runs(3));
+    assert_eq!(end(&place, kind), own_end);
+    place
+}
+
+fn kept_rows(place: &Place) -> Vec<String> {
+    let lost = fs::read_dir(place.path(&format!("{OWN}-capture/mirror-highwater/lost"))).expect("a folder");
+    let kept = lost.flatten().map(|entry| entry.path()).filter(|path| path.extension() == Some("db".as_ref()));
+    kept.map(|file| stock(&file, ROWS).trim().to_owned()).collect()
 }
 
 /// Regression: the start took the other history for its own. It then appended commits that no restore could apply, or
@@ -39,30 +69,35 @@ fn write(place: &Place, file: &str, rows: &[u64]) {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn start_keeps_its_file_if_another_history_has_a_batch_that_ends_where_its_own_does() {
     for kind in [Kind::Folder, Kind::Server] {
-        for (other_rows, starts_again) in [(&[3][..], false), (&[3], true), (&[3, 4], false)] {
-            let mut place = Place::new(kind);
-            let earlier = place.path("earlier");
-            place.sql("URL own.db", "own.db", &format!("{CREATE}; UPDATE t SET n = 9")).ok();
-            with_store(&mut place, kind, |store| copy_folder(store, &earlier));
-            write(&place, "own.db", &[2]);
-            let own_end = end(&place, kind);
-            with_store(&mut place, kind, |store| {
-                fs::remove_dir_all(store).unwrap();
-                fs::rename(&earlier, store).unwrap();
-            });
-            write(&place, "other.db", &other_rows[..1]);
-            assert_eq!(end(&place, kind), own_end);
-            write(&place, "other.db", &other_rows[1..]);
-            if starts_again {
-                place.run("protect URL other.db -- true").ok();
-            }
-
-            place.sql("URL own.db", "own.db", &insert(7)).fails(0, &["is kept in"]);
-            let expected = format!("{},7", other_rows[other_rows.len() - 1]);
-            assert_eq!(place.restored("URL"), expected, "{kind:?} {starts_again}");
-            let lost = fs::read_dir(place.path("own.db-capture/mirror-highwater/lost")).unwrap();
-            let mut kept = lost.map(|entry| entry.unwrap().path()).filter(|it| it.extension() == Some("db".as_ref()));
-            assert_eq!(stock(&kept.next().expect("a file"), ROWS), "2\n");
+        for case in [
+            ("new/app.db", false, &[][..], "3,7"),
+            ("new/app.db", false, &[None], "3,7"),
+            ("new/app.db", false, &[Some(4)], "4,7"),
+            ("copy/app.db", false, &[], "3,7"),
+            ("copy/app.db", true, &[], "3,7"),
+            ("copy/app.db", true, &[Some(4)], "4,7"),
+        ] {
+            let (other, ends_with_claim, later_runs, expected) = case;
+            let place = diverged(kind, other, ends_with_claim);
+            write(&place, other, later_runs);
+            place.sql(&format!("URL {OWN}"), OWN, &insert(7)).fails(0, &["is kept in"]);
+            assert_eq!(place.restored("URL"), expected, "{kind:?} {case:?}");
+            assert_eq!(kept_rows(&place), ["2"], "{kind:?} {case:?}");
         }
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_in_an_outage_confirms_nothing_on_another_history_of_the_same_length() {
+    let mut place = diverged(Kind::Server, "new/app.db", false);
+    place.set_down(true);
+    let gated = place.gated(&format!("URL {OWN} --timeout-s 2"));
+    stock_write(&place.path(OWN), &insert(7));
+    let _client = respond(&gated);
+    place.set_down(false);
+    gated.capture.ends(100, "fenced");
+    assert_eq!(place.restored("URL"), "3");
+    assert_eq!(place.sql(&format!("URL {OWN}"), OWN, ROWS).ok(), "3\n");
+    assert!(kept_rows(&place).contains(&"2,7".to_owned()));
 }

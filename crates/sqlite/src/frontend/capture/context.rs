@@ -42,6 +42,8 @@ pub(crate) struct Context {
     pub setup: Option<Setup>,
     /// The stream, if it holds only the start of a first commit whose writer is gone.
     pub abandoned: Option<crate::local::bind::BoundStream>,
+    /// The start could not check that the stream still has the mirror's history, so the claim does.
+    pub has_started_in_outage: bool,
     /// The commit of the copy that a start has made of the mirror, to become the source.
     pub restored_copy: Arc<Mutex<Option<crate::formats::meta::Checkpoint>>>,
     /// The last line of the stream of its mode and owner, or `null`, if the start has read that beside its claim.
@@ -68,6 +70,7 @@ impl Context {
             options,
             setup: None,
             abandoned: None,
+            has_started_in_outage: false,
             restored_copy: Arc::default(),
             recorded_access: Arc::default(),
             is_blank: Arc::default(),

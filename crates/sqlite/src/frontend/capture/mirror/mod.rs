@@ -1,5 +1,6 @@
 //! The mirror: a bound database that gets its commits from capture instead of a SQLite connection.
 
+pub(super) mod divergence;
 pub(super) mod history;
 pub(super) mod image;
 pub(super) mod own;
@@ -154,6 +155,14 @@ fn before_claim(context: &Context, engine: &Engine) -> std::result::Result<(), S
     if let Some(guard) = context.claim_guard() {
         guard.check()?;
     }
+    if context.has_started_in_outage {
+        let meta = engine.meta().clone();
+        if divergence::has_diverged(context, &meta).map_err(|error| error.to_string())? {
+            let text = "the stream has gone back to older data, and another machine has written to it since";
+            engine.stop(StopReason::new(StopCode::Fenced, text));
+            return Err(text.to_owned());
+        }
+    }
     if engine.progress().acknowledged_lsn == 0 {
         access::record_before_upload(context, &engine.binding().url).map_err(|error| error.to_string())?;
     }
@@ -243,6 +252,12 @@ impl Mirror {
 
     pub fn is_claimed(&self) -> bool {
         self.engine.shared.get(Word::Claimed) != 0
+    }
+
+    /// What identifies the claim that this run has made in a bucket.
+    pub fn own_claim(&self) -> Option<String> {
+        let meta = self.engine.meta().clone();
+        divergence::last_claim(&self.context, &meta).filter(|_| self.is_claimed())
     }
 
     /// Whether it has stopped because of its own files, which were damaged, overwritten or deleted.

@@ -58,6 +58,9 @@ pub(crate) struct State {
     /// The commit in which a start has logged what `replaces` had recorded. It waits for other uploads for as long as it is unsent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replacement: Option<u64>,
+    /// The mirror's last claim in a bucket. While that is the bucket's last too, no other machine has written.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
 }
 
 /// The two files after an orderly end, when both had this database checksum.
@@ -184,7 +187,9 @@ mod tests {
     fn golden_states_with_optional_fields_are_read_and_written() {
         let imported = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/capture-state-imported.json"));
         let replaced = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/capture-state-replacement.json"));
+        let claimed = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/capture-state-claim.json"));
         for (golden, state) in [
+            (claimed, State { version: VERSION, claim: Some("ab".repeat(32)), ..State::default() }),
             (imported, State { version: VERSION, imported: true, ..State::default() }),
             (replaced, State { version: VERSION, replacement: Some(3), ..State::default() }),
         ] {

@@ -5,6 +5,7 @@ use super::worker::Exit;
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::decide::machine::Input;
 use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::{advice, closed};
 use crate::remote::replicator::errors::cause_suffix;
 use crate::sys::guard::lock;
@@ -76,7 +77,12 @@ impl Capture {
         let lsn = mirror.engine.last_lsn();
         let last = mirror.engine.last_commit();
         let is_intact = captured.is_ok() && mirror.require_running().is_ok();
+        let claim = mirror.own_claim();
         mirror.engine.close();
+        // A new database is claimed after its start. Without this, the next start makes a few more requests.
+        if is_intact && claim.is_some() && self.shared.end.get().is_none() {
+            drop(State::update(&self.context, |state| state.claim = claim));
+        }
         if is_intact {
             closed::record(&self.context, last);
         }

@@ -5,7 +5,6 @@
 
 pub(super) mod copying;
 mod decision;
-mod divergence;
 mod download;
 mod examine;
 pub(super) mod install;
@@ -295,6 +294,8 @@ impl Start<'_> {
             );
             caught_up = stream::catch_up(context, self.url, Some(&before))?;
         }
+        self.context.has_started_in_outage = caught_up == CatchUp::Unreachable;
+        let context = &*self.context;
         if caught_up == CatchUp::Diverged {
             context
                 .notice("warning: its stream has gone back to older data, and another machine has written to it since");

@@ -205,6 +205,7 @@ pub(in crate::frontend::capture) fn apply(context: &Context, mirror: &Mirror, pl
     let mut state = State::following(context, Some(image.identity()));
     state.unchecked = image.is_unchecked;
     state.imported = earlier.imported && acknowledged == 0;
+    state.claim = mirror.own_claim();
     state.replacement = earlier.replacement.filter(|commit| *commit > acknowledged);
     // Until the file is logged, only this tells the next start that the program has put it there.
     if is_successor {

@@ -1,11 +1,11 @@
 //! A start's requests to the stream: catching the mirror up, and claiming.
 
-use super::divergence::{has_next_batch, has_other_last_batch};
 use super::download::restore_mirror;
 use crate::formats::batch::HEADER_BYTES;
 use crate::formats::meta::Meta;
 use crate::frontend::capture::context::{CaptureError, Context, Options, Result};
 use crate::frontend::capture::mirror::Mirror;
+use crate::frontend::capture::mirror::divergence::{has_diverged, has_next_batch};
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::options::Event;
 use crate::local::bind::BoundStream;
@@ -153,14 +153,20 @@ pub(in crate::frontend::capture) fn download_now(context: &Context, url: &str) -
 
 /// Checks that the stream had the last commit of a mirror that is current now.
 fn check_history(context: &Context, before: &Meta) -> Result<CatchUp> {
-    let remote = remote(context, &before.binding.url)?;
-    // Without retries, so that an outage which has just begun does not delay the start twice.
-    let has_other_history = has_other_last_batch(context, &remote.clone().until(Some(Instant::now())), before);
+    let deadline = Deadline::for_outage(&before.binding.url, server_timeout(context));
+    let checked = deadline.repeat(|| has_diverged(context, before), |error| error.class() == Class::Outage, |_| ());
     // A replay keeps the lineage, and a download begins another.
     if open_meta(&*context.disk, &context.mirror)?.1.binding.lineage == before.binding.lineage {
-        return Ok(if has_other_history { CatchUp::Diverged } else { CatchUp::Current });
+        return Ok(match checked {
+            Ok(true) => CatchUp::Diverged,
+            Ok(false) => CatchUp::Current,
+            Err(error) => {
+                context.notice(format!("starting, although it may be behind its stream: {error}"));
+                CatchUp::Unreachable
+            }
+        });
     }
-    if has_other_history || !has_next_batch(&remote, before) {
+    if matches!(checked, Ok(true)) || !has_next_batch(&remote(context, &before.binding.url)?, before) {
         // A source at that commit is then its only copy, and must not count as only behind.
         State::update(context, State::forget_mirror)?;
     }

@@ -52,7 +52,7 @@ pub enum Uncovered {
     LinkOutside,
     /// The same, with a database behind it that nothing replicates.
     LinkToDatabase,
-    /// A file that this user cannot read.
+    /// A file that this user cannot read, or that has a bad block.
     Unreadable,
     /// A directory that this user cannot read, or such a file with a `-wal` or with the length of a database.
     Hidden,
@@ -93,7 +93,8 @@ impl Uncovered {
             Self::Link => "is a symbolic link",
             Self::LinkOutside => "is a symbolic link that leaves the directory, or has no target",
             Self::LinkToDatabase => "is a symbolic link that leads to a database outside the directory",
-            Self::Unreadable | Self::Hidden => "cannot be read by this user",
+            Self::Unreadable => "cannot be read",
+            Self::Hidden => "cannot be read by this user",
             Self::Encrypted => "is a database with an encrypted header",
             Self::OtherOwner => "has a URL that belongs to another application",
             Self::NoStream => "is a database without a stream",

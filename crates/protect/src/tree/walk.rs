@@ -69,6 +69,14 @@ impl<F: Files> Walk<'_, F> {
                     let reason = self.unreadable(&path);
                     found.uncovered.insert(path, reason);
                 }
+                Err(error) if error.raw_os_error() == Some(libc::EIO) && path != self.root => {
+                    // The fault may be brief, so the program could commit to a database that no walk has seen.
+                    if self.unreadable(&path) == Uncovered::Hidden {
+                        let advice = "It may hold a database. Repair it, or leave it out with --exclude";
+                        return Err(Error::Other(format!("cannot examine {}: {error}. {advice}", path.display())));
+                    }
+                    found.uncovered.insert(path, Uncovered::Unreadable);
+                }
                 Err(error) => return Err(Error::Other(format!("cannot examine {}: {error}", path.display()))),
             }
         }

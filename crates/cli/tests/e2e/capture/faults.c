@@ -3,7 +3,8 @@
 // directory is created, and files below one cannot grow. While the file SYNC_FLAG exists, a `-wal` cannot be synced.
 // While the file THREAD_FLAG exists, no thread starts. KILL_AT_OBJECT=N kills it before its Nth write to a `file://`
 // bucket. While the file HANG_FLAG exists, writes to such a bucket hang. While the file COPY_FLAG exists, those to a
-// mirror do. KILL_AT_COMMIT kills it before it deletes a journal or a super-journal.
+// mirror do. KILL_AT_COMMIT kills it before it deletes a journal or a super-journal. No block of a file whose
+// name contains BAD_BLOCKS can be read.
 #define _GNU_SOURCE
 #include <dlfcn.h>
 #include <errno.h>
@@ -42,6 +43,15 @@ static int has_name(int file, const char *name) {
 static int is_affected(const char *variable, int file, const char *name) {
     const char *flag = getenv(variable);
     return flag && access(flag, F_OK) == 0 && has_name(file, name);
+}
+
+ssize_t read(int file, void *bytes, size_t count) {
+    const char *name = getenv("BAD_BLOCKS");
+    if (name && has_name(file, name)) {
+        errno = EIO;
+        return -1;
+    }
+    return REAL(read)(file, bytes, count);
 }
 
 ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t offset) {

@@ -2,6 +2,8 @@
 
 mod advice;
 #[cfg(target_os = "linux")]
+mod bad_blocks;
+#[cfg(target_os = "linux")]
 mod blank_frames;
 mod bucket_disks;
 mod buckets;

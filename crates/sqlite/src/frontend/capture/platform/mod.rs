@@ -10,6 +10,7 @@ mod interface;
 #[cfg(target_os = "linux")]
 mod next_log;
 pub(super) mod os;
+pub(super) mod overlay;
 pub(super) mod processes;
 mod read_only;
 

@@ -139,6 +139,20 @@ fn exclusive_locking_works_unless_it_hides_which_writes_are_committed() {
 
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_names_the_lock_that_it_waits_for() {
+    let site = Site::empty();
+    site.sql(&site.file, &[], CREATE).ok();
+    let other = site.connect();
+    other.execute_batch("BEGIN EXCLUSIVE").unwrap();
+    let mut capture = Running::spawn(&mut site.command(&site.file, &[]));
+    capture.wait_for("waiting for another process to release its exclusive lock");
+    other.execute_batch(&format!("{}; COMMIT", insert(2))).unwrap();
+    capture.wait_for("highwater: capturing");
+    site.wait_for_rows("1,2");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn checkpoints_finish_during_an_outage_with_a_full_backlog() {
     let mut site = Site::start();
     let mut capture = site.capture(&["--max-pending-bytes", "1"]);

@@ -38,7 +38,7 @@ use highwater_client::StreamUrl;
 use highwater_client::code::{Code, Coded as _};
 use install::Replacement;
 use rebuild::{Arrival, Retired};
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::thread::Builder;
 use std::time::Instant;
 use stream::CatchUp;
@@ -174,6 +174,7 @@ struct Survey {
 
 impl Start<'_> {
     fn run(&mut self) -> Result<Prepared> {
+        let lock_notice = Once::new();
         loop {
             match self.attempt() {
                 Ok(Next::Again) => {}
@@ -183,7 +184,10 @@ impl Start<'_> {
                     self.damage = Some(error);
                 }
                 Err(error)
-                    if error.kind() == Code::ExclusiveLock && self.started.elapsed() < self.context.options.timeout => {
+                    if error.kind() == Code::ExclusiveLock && self.started.elapsed() < self.context.options.timeout =>
+                {
+                    lock_notice
+                        .call_once(|| self.context.notice("waiting for another process to release its exclusive lock"));
                 }
                 Err(error) => return Err(error),
             }

@@ -50,7 +50,7 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
         if is_directory {
             continue;
         }
-        let file = Layout::of(&std::path::absolute(path)?).database;
+        let file = Layout::of(&behind_dangling_link(&std::path::absolute(path)?)).database;
         if checked.named.iter().any(|earlier| earlier.url == url || earlier.file == file) {
             let text = format!("{url} or {} is named twice; each database needs its own stream", file.display());
             return Err(Error::Usage(text));
@@ -68,7 +68,7 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
     }
     if let Some(excluded) = excluded {
         let is_new = directory::is_new(&config.path);
-        let root = directory::create(&config.path)?;
+        let root = directory::create(&behind_dangling_link(&config.path))?;
         let ownership = checked.ownerships[0].clone();
         // The path as it was typed, unless that has `..`.
         let typed = std::path::absolute(&config.path).ok().filter(|path| path.iter().all(|name| name != ".."));
@@ -91,6 +91,19 @@ pub(crate) fn check(config: &Config, catalog: &(dyn Catalog + Sync)) -> Result<C
         warn_of_neighbors(&checked.named);
     }
     Ok(checked)
+}
+
+/// Where `path` leads, also through a link whose target the program has yet to create.
+fn behind_dangling_link(path: &Path) -> PathBuf {
+    /// Linux's own limit, which ends a cycle.
+    const LINKS_MAX: usize = 40;
+    let follow = |path: &PathBuf| {
+        let mut missing = path.ancestors().take_while(|folder| !folder.exists());
+        let (link, target) = missing.find_map(|folder| Some((folder, folder.read_link().ok()?)))?;
+        Some(link.with_file_name(target).components().chain(path.strip_prefix(link).ok()?.components()).collect())
+    };
+    // Without a final slash, which would follow the link.
+    std::iter::successors(Some(path.components().collect()), follow).take(LINKS_MAX).last().unwrap_or_default()
 }
 
 /// Whether neither the file nor a mirror of it has anything.

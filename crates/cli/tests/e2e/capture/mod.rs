@@ -9,6 +9,8 @@ mod bucket_disks;
 mod buckets;
 #[cfg(target_os = "linux")]
 mod closing;
+#[cfg(target_os = "linux")]
+mod containers;
 mod coverage;
 mod deployments;
 mod differential;

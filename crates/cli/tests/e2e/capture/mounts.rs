@@ -2,7 +2,7 @@
 
 use super::place::{Kind, Place};
 use super::programs::create;
-use super::site::{CREATE, WAL_MODE, insert, write_unclosed};
+use super::site::{CREATE, insert};
 use crate::content::SHELL;
 use crate::fixture::{ProcessOutput, program};
 use std::fs;
@@ -54,30 +54,5 @@ fn low_limit_on_open_files_is_named_before_it_is_reached() {
         command.args(["--nofile=256", env!("CARGO_BIN_EXE_highwater"), "protect", &place.url, "data/"]);
         command.args(["--", "sh", "-c", script]).current_dir(place.path(""));
         ProcessOutput::of(&mut command, b"").fails(0, &["13 databases can need 260 open files, but the limit is 256"]);
-    }
-}
-
-/// Regression: the `-wal` got another creation time when the program opened it, and so counted as replaced.
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn database_of_a_container_image_is_replicated() {
-    for (path, url) in [("data/", "URL/app.db"), ("data/app.db", "URL")] {
-        let place = Place::new(Kind::Folder);
-        for folder in ["image", "container", "data"] {
-            fs::create_dir(place.path(folder)).unwrap();
-        }
-        write_unclosed(&place.path("image/app.db"), &format!("{WAL_MODE}; {CREATE}"));
-        let script = format!(
-            "mount -t tmpfs tmpfs container && mkdir container/upper container/work && cp -r image container && \
-             mount -t overlay -o userxattr,lowerdir=container/image,upperdir=container/upper,workdir=container/work \
-             overlay data && \"$0\" protect {} {path} -- {SHELL} data/app.db '{}' '.shell sleep 1' '{}'",
-            place.url,
-            insert(2),
-            insert(3),
-        );
-        let mut command = program("unshare");
-        command.args(["--map-root-user", "--mount", "sh", "-c", &script, env!("CARGO_BIN_EXE_highwater")]);
-        ProcessOutput::of(command.current_dir(place.path("")), b"").ok();
-        assert_eq!(place.restored(url), "1,2,3");
     }
 }

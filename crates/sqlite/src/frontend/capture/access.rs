@@ -69,6 +69,9 @@ pub(crate) struct Access {
     /// The file has a rollback journal, which its stream cannot say.
     #[serde(default, rename = "rollback", skip_serializing_if = "std::ops::Not::not")]
     pub is_rollback: bool,
+    /// The owner of the file's directory, if that is neither the file's nor root.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    directory_uid: Option<u32>,
 }
 
 /// The mode and the owner of a directory.
@@ -151,7 +154,10 @@ impl Access {
     /// The mode and the owner of the source.
     pub fn of(context: &Context) -> Option<Self> {
         let is_rollback = context.has_rollback_journal() || context.is_source_empty();
-        Some(Self::at(&context.source.database)?.with_rollback(is_rollback))
+        let file = Self::at(&context.source.database)?;
+        let directory_uid =
+            Self::at(&context.source.parent()).map(|it| it.uid).filter(|it| ![ROOT, file.uid].contains(it));
+        Some(Self { is_rollback, directory_uid, ..file })
     }
 
     pub fn with_rollback(self, is_rollback: bool) -> Self {
@@ -161,7 +167,7 @@ impl Access {
     fn own(mode: u32) -> Self {
         // SAFETY: the calls take no argument, and cannot fail.
         let (uid, gid) = unsafe { (libc::geteuid(), libc::getegid()) };
-        Self { mode, uid, gid, handling: Handling::Followed, is_rollback: false }
+        Self { mode, uid, gid, handling: Handling::Followed, is_rollback: false, directory_uid: None }
     }
 
     fn apply_to_directory(self, path: &Path) -> io::Result<()> {
@@ -173,9 +179,10 @@ impl Access {
         owned
     }
 
-    /// User IDs differ between machines, so a directory that was given to a user knows better than the stream.
+    /// User IDs differ between machines, so a directory that was given to a user knows better than the stream,
+    /// unless it has had that owner before.
     pub fn adapted_to(self, directory: &Metadata) -> Self {
-        if [ROOT, self.uid].contains(&directory.uid()) {
+        if [ROOT, self.uid].contains(&directory.uid()) || self.directory_uid == Some(directory.uid()) {
             return self;
         }
         Self { uid: directory.uid(), gid: directory.gid(), ..self }
@@ -186,6 +193,19 @@ impl Access {
         drop(fchown(file, Some(self.uid), Some(self.gid)).or_else(|_| fchown(file, None, Some(self.gid))));
         let mode = file.metadata().map_or(0, |file| self.mode_in_group(file.gid()));
         drop(file.set_permissions(Permissions::from_mode(mode & 0o666 | 0o600)));
+    }
+
+    /// A sidecar that is not root keeps a restored file, although the program may run as another user.
+    pub fn warn_of_other_owner(self, context: &Context, restored: &Metadata) {
+        let shares_writes =
+            restored.mode() & 0o002 != 0 || (restored.gid() == self.gid && restored.mode() & 0o020 != 0);
+        if ![ROOT, restored.uid()].contains(&self.uid) && !shares_writes {
+            context.notice(format!(
+                "warning: it belonged to user {}, but only root can give it back. If the program still runs as that \
+                 user, it cannot write the file until you change its owner",
+                self.uid
+            ));
+        }
     }
 
     /// Another group must not get what was meant for this one.
@@ -460,5 +480,13 @@ mod tests {
             [(Handling::Followed, false, 0), (Handling::AlwaysWatched, true, 1)]
         );
         assert!(records.iter().map(|record| serde_json::to_string(record).unwrap()).eq(golden.lines()));
+    }
+
+    #[test]
+    fn owner_of_a_shared_directory_is_read_and_written_alike() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/file-access-1-shared.jsonl")).trim_end();
+        let record = serde_json::from_str::<Record>(golden).unwrap();
+        assert_eq!((record.file.uid, record.file.directory_uid), (1_000, Some(2_000)));
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden);
     }
 }

@@ -3,8 +3,8 @@
 use super::decide::stray::Overwriting;
 use super::end::End;
 pub(super) use super::options::{CaptureError, Event, Options, Result};
-use super::platform::OsFiles;
 use super::platform::os::Identity;
+use super::platform::{OsFiles, overlay};
 use super::setup::{ClaimGuard, FileGuard, Predecessor, ReplacementGuard, Setup};
 use super::source::{ReadError, Snapshot, Source, Target};
 use crate::formats::journal_format::{JOURNAL_MODE, ROLLBACK_JOURNAL};
@@ -89,6 +89,7 @@ impl Context {
         if self.is_source_empty() && !self.is_blank.load(Ordering::SeqCst) {
             return Ok(None);
         }
+        overlay::copy_up(&self.source.database);
         Ok(Source::open(Arc::new(OsFiles::watch(&self.source.database)))?.map(Arc::new))
     }
 
@@ -239,7 +240,16 @@ impl Context {
             }
         }
         let open = || self.disk.open(&self.folder.join("lock"), OpenMode::Create);
-        let file = super::entries::with_write_access(&self.folder, open).map_err(io_error)?;
+        let file = super::entries::with_write_access(&self.folder, open).map_err(|error| match error.kind() {
+            io::ErrorKind::PermissionDenied => self.error(
+                Code::Io,
+                format!(
+                    "cannot be captured, because this user may not write to {}. Give that folder to this user with chown -R",
+                    self.folder.display()
+                ),
+            ),
+            _ => io_error(error).into(),
+        })?;
         let started = Instant::now();
         let announced = std::sync::Once::new();
         while !file.try_lock_range(0, 1)? {

@@ -122,6 +122,10 @@ impl Files for OsFiles {
         processes::unlocked_user(&path_of(&self.database, Part::Wal), &path_of(&self.database, Part::Index)).is_some()
     }
 
+    fn has_wal_user(&self) -> bool {
+        processes::has_writer_with_log(&self.database, &path_of(&self.database, Part::Wal))
+    }
+
     fn has_copier(&self, writer_version: u32) -> bool {
         processes::has_copier(&self.database, writer_version)
     }

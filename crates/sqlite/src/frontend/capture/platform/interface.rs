@@ -109,6 +109,8 @@ pub(crate) trait Files: Send + Sync {
     fn sync_directory(&self) -> io::Result<()>;
     /// Whether a process is known to use the `-wal` without the wal-index. This is slow.
     fn has_unlocked_user(&self) -> bool;
+    /// Whether a process is known to have the `-wal` open, and the database for writing. This is slow.
+    fn has_wal_user(&self) -> bool;
     /// Whether a process is known to write the database as this version of SQLite would not. This is slow.
     fn has_copier(&self, writer_version: u32) -> bool;
     /// Whether this process also follows the file under another name, or cannot tell.

@@ -92,6 +92,16 @@ pub(crate) fn is_open(path: &Path) -> bool {
     find_user(path, None).is_some()
 }
 
+/// Whether one process has `log` open, and `database` for writing.
+pub(crate) fn has_writer_with_log(database: &Path, log: &Path) -> bool {
+    let (Ok(database_file), Ok(log_file)) = (database.metadata(), log.metadata()) else { return false };
+    let writes = |open: &Descriptor| open.usage().is_some_and(|usage| usage.flags & libc::O_ACCMODE == libc::O_RDWR);
+    others().into_iter().map(descriptors).any(|all| {
+        all.iter().any(|open| open.is(log.file_name(), &log_file))
+            && all.iter().any(|open| open.is(database.file_name(), &database_file) && writes(open))
+    })
+}
+
 /// Whether a process is copying over the database, whose header names this version of SQLite.
 pub(crate) fn has_copier(path: &Path, writer_version: u32) -> bool {
     usages(path).is_some_and(|(usages, file_bytes)| is_copy(&usages, file_bytes, writer_version))

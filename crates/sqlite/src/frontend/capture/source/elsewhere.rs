@@ -46,6 +46,8 @@ impl Reader {
         let mut header = [0; HEADER_BYTES];
         self.database.read_at(&mut header, 0)?;
         // After `cp -al`, the capture of the name that the program opens has that log.
-        Ok(is_in_wal_mode(&header) && has_writer() && !self.files.has_other_capture())
+        let lacks_log = is_in_wal_mode(&header) && has_writer() && !self.files.has_other_capture();
+        // A connection that may only read the wal-index and the `-wal` shows itself in neither.
+        Ok(lacks_log && !self.files.has_wal_user())
     }
 }

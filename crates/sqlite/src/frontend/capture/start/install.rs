@@ -20,7 +20,7 @@ use crate::local::engine::wall;
 use crate::remote::handover;
 use highwater_client::code::Code;
 use std::io::{Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::{FileExt as _, MetadataExt};
+use std::os::unix::fs::{FileExt as _, MetadataExt, PermissionsExt as _};
 use std::path::Path;
 use std::time::SystemTime;
 use std::{fs, io};
@@ -120,6 +120,7 @@ pub(in crate::frontend::capture) fn replace_source(
     replacement: &Replacement,
 ) -> Result<Option<FreshCopy>> {
     let Context { disk, source: layout, .. } = context;
+    allow_exclusive_lock(context);
     let old = disk.exists(&layout.database)?.then(|| LockFile::open(&layout.database)).transpose()?;
     if let Some(old) = &old
         && !old.try_lock(Access::Exclusive, EXCLUSIVE)?
@@ -147,6 +148,18 @@ pub(in crate::frontend::capture) fn replace_source(
     Ok(fresh)
 }
 
+/// Gives a read-only source that is about to be replaced the write access which SQLite's exclusive lock needs.
+fn allow_exclusive_lock(context: &Context) {
+    const OWNER_WRITES: u32 = 0o200;
+    let path = &context.source.database;
+    if LockFile::open(path).is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+        && let Ok(file) = path.metadata()
+    {
+        // Only its owner can. For another user, the lock reports the failure.
+        drop(fs::set_permissions(path, fs::Permissions::from_mode(file.mode() | OWNER_WRITES)));
+    }
+}
+
 fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option<Reason>) -> Result<Option<FreshCopy>> {
     let Context { disk, source: layout, .. } = context;
     let earlier = earlier_record(context, meta)?;
@@ -162,6 +175,7 @@ fn exchange(context: &Context, meta: &Meta, old: Option<&LockFile>, keep: Option
     let is_rollback = restore_journal_mode(context, earlier.as_ref(), &file)?;
     if let Some(access) = access {
         access.apply(&file);
+        access.warn_of_other_owner(context, &file.metadata()?);
         file.sync_all()?;
         access.claim_directory(context)?;
     }

@@ -23,7 +23,6 @@ use super::faults::is_damage;
 use super::mirror::image::Image;
 use super::mirror::state::State;
 use super::mirror::{self, Mirror};
-use super::platform;
 use super::recovery;
 use super::source::Source;
 use crate::formats::meta::Meta;
@@ -95,7 +94,6 @@ impl Decided {
 pub(super) fn prepare(context: &mut Context, url: &str) -> Result<Prepared> {
     let url = StreamUrl::parse(url).map_err(StreamError::from)?;
     replay::clean_up(context);
-    platform::overlay::copy_up(&context.source.database);
     if closed::is_mounted_alone(context) {
         context.notice(
             "warning: the file is mounted alone, so its -wal and capture's directory are lost with the container. Mount \

@@ -17,7 +17,7 @@ use crate::local::engine::{Layout, wall};
 use crate::remote::replicator::{StreamError, bind_with};
 use crate::sys::permissions;
 use highwater_client::code::Code;
-use highwater_disk::{File, OpenMode, create_directory_durably};
+use highwater_disk::{Disk, File, OpenMode, create_directory_durably};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -214,12 +214,27 @@ pub(in crate::frontend::capture) fn retire(context: &Context, is_orphaned: bool)
     // `meta` is last, so that after a crash the rest counts as a damaged mirror, not as an interrupted restore.
     names.sort_by_key(|name| mirror.folder.join(name) == mirror.meta);
     for name in names {
-        disk.rename(&mirror.folder.join(&name), &target.folder.join(&name))?;
+        move_entry(&**disk, &mirror.folder.join(&name), &target.folder.join(&name))?;
     }
     for changed in [&target.folder, &folder, &mirror.folder, &context.folder] {
         disk.sync_directory(changed)?;
     }
     Ok(Retired { folder, last, is_in_stream })
+}
+
+/// OverlayFS refuses to rename a directory of a container's image, but not the files in it.
+fn move_entry(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    match disk.rename(from, to) {
+        Err(error) if error.kind() == io::ErrorKind::CrossesDevices && from.is_dir() => {
+            disk.create_directory(to)?;
+            for name in disk.list(from)? {
+                move_entry(disk, &from.join(&name), &to.join(&name))?;
+            }
+            disk.sync_directory(to)?;
+            disk.remove_directory(from)
+        }
+        renamed => renamed,
+    }
 }
 
 impl Retired {

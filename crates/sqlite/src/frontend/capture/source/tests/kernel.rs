@@ -340,6 +340,10 @@ impl Files for Kernel {
         false
     }
 
+    fn has_wal_user(&self) -> bool {
+        false
+    }
+
     fn has_copier(&self, _: u32) -> bool {
         false
     }

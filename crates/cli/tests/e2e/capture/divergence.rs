@@ -87,6 +87,20 @@ fn start_keeps_its_file_if_another_history_has_a_batch_that_ends_where_its_own_d
     }
 }
 
+/// Regression: with the other machine's commit expired, the start appended commits that no restore could apply.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_tells_another_history_of_the_same_length_by_its_snapshot() {
+    const OTHER: &str = "new/app.db";
+    for kind in [Kind::Folder, Kind::Server] {
+        let place = diverged(kind, OTHER, false);
+        place.run(&format!("db retention {OTHER} 0")).ok();
+        place.run(&format!("db snapshot {OTHER}")).ok();
+        place.sql(&format!("URL {OWN}"), OWN, &insert(7)).fails(0, &["is kept in"]);
+        assert_eq!(place.restored("URL"), "3,7", "{kind:?}");
+    }
+}
+
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn start_in_an_outage_confirms_nothing_on_another_history_of_the_same_length() {

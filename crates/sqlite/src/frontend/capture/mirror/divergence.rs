@@ -6,12 +6,14 @@
 
 use super::history::Past;
 use super::state::State;
+use crate::formats::batch::manifest::Image;
 use crate::formats::batch::{BATCH_BYTES_MAX, Batch, Body, HEADER_BYTES, Header, MAGIC};
 use crate::formats::meta::Meta;
 use crate::formats::record::{TRAILER_BYTES, trailer_checksum};
 use crate::frontend::capture::context::Context;
 use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::RemoteStream;
+use crate::remote::restore::source::Source;
 use bytes::Bytes;
 use highwater_base::Offset;
 use highwater_client::code::{Class, Coded as _};
@@ -55,7 +57,7 @@ fn sent_checksum(context: &Context, mirror: &Meta) -> Option<u64> {
     }
 }
 
-/// The same for the stream's last data before the mirror's end. `None` also if that is lost or has expired.
+/// The same for the stream's last data before the mirror's end. `None` also if that is lost.
 fn stored_checksum(remote: &RemoteStream, mirror: &Meta) -> Result<Option<u64>, StreamError> {
     let mut retained = 0;
     for bytes in SEARCH_BYTES {
@@ -69,10 +71,18 @@ fn stored_checksum(remote: &RemoteStream, mirror: &Meta) -> Result<Option<u64>, 
         match ending(tail) {
             Ending::Commit(checksum) => return Ok(Some(checksum)),
             Ending::Unseen if start(retained) > retained => {}
+            Ending::Unseen if retained > 0 => return snapshot_checksum(remote, mirror),
             Ending::Unseen | Ending::InsideCommit => break,
         }
     }
     Ok(None)
+}
+
+/// For a stream whose data before the mirror's end has expired. Its snapshot then has the last of that.
+fn snapshot_checksum(remote: &RemoteStream, mirror: &Meta) -> Result<Option<u64>, StreamError> {
+    let is_before_end = |image: &&Image| (image.boundary.offset, image.boundary.skip) <= (mirror.stream_end, 0);
+    let images = Source::open(remote)?.manifest.images;
+    Ok(images.iter().find(is_before_end).and_then(|image| Some(image.chunked.as_ref()?.checksum)))
 }
 
 /// `None` if some of those bytes are lost.

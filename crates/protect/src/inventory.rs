@@ -70,6 +70,12 @@ impl DirectoryRecord {
         }
     }
 
+    pub fn forget_old_names(file: &Path) {
+        if let Some(record) = Self::load(file) {
+            Self { renamed_from: BTreeMap::new(), ..record }.save(file);
+        }
+    }
+
     pub fn set_condition(file: &Path, condition: Option<&Condition>) {
         if let Some(record) = Self::load(file) {
             Self { condition: condition.map(|condition| condition.message.clone()), ..record }.save(file);

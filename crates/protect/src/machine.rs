@@ -55,7 +55,7 @@ pub(crate) struct Changes {
     pub opened: BTreeSet<PathBuf>,
     /// The databases that are not members.
     pub created: BTreeSet<PathBuf>,
-    /// A member may be gone.
+    /// A member may be gone or replaced.
     pub has_removal: bool,
     /// Only the events that have come since can confirm a finding.
     pub is_provisional: bool,

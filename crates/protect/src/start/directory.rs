@@ -162,6 +162,9 @@ impl DirectoryStart<'_> {
         let live = files.iter().filter(|file| !is_deleted(file));
         moved::mark_replaced_with_folder(live, &record, &found, directory, &start.config.options)?;
         moved::discard_mirrors(&mut found, directory, &start.config.options)?;
+        if is_listed && self.files.is_none() && !start.config.options.adopt {
+            unsent::abandon_split_rotation(start, directory, &found.databases)?;
+        }
         vacated::resume_renames(&found.databases, is_listed.then_some(&mut record.renamed), directory, start.launcher)?;
         let mut displaced = BTreeSet::new();
         if is_listed && self.files.is_none() {
@@ -349,6 +352,10 @@ impl DirectoryStart<'_> {
         if !unseen.is_empty() {
             let url = &self.directory.ownership.url;
             log!("warning: these databases are compared with {url} only once that responds: {}", names(&unseen));
+        }
+        for file in &databases {
+            // The program may replace the file again before it has joined.
+            self.start.launcher.setup.resume_replacement(file);
         }
         self.tree.revisited.extend(databases);
     }

@@ -119,7 +119,9 @@ pub(crate) fn run(
             ownership.check_again_at_claim();
         }
     }
-    if let Some(Directory { ownership, .. }) = directory {
+    // After a start in an outage, every database may have yet to join.
+    let joins_later = found.is_empty() && files.is_none() && ready.record.is_none();
+    if let Some(Directory { ownership, .. }) = directory.filter(|_| !joins_later) {
         announce(&summary::of_directory(&found, files.as_ref(), &ownership.url), &ownership);
     }
     Ok(Ready { tree, files, ownerships, ..ready })

@@ -1,25 +1,78 @@
-//! One transaction can change several databases, so a start must not keep the unsent changes of only some of them.
+//! One transaction or one rotation can change several databases, so a start must not keep the unsent changes of only some.
 
-use super::Start;
+use super::{Start, vacated};
+use crate::error::Result;
+use crate::inventory::DirectoryRecord;
 use crate::member::{Directory, Launch};
+use crate::tree::classify::has_stream;
+use crate::tree::files::OsFiles;
 use crate::tree::names;
 use highwater_parallel::Jobs;
-use highwater_sqlite::capture::PendingStart;
+use highwater_sqlite::capture::{PendingStart, abandon_successor, is_copied_successor, is_unsent_successor};
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-/// Whether another machine has overtaken the unsent changes of one of these databases. It claims nothing.
-pub(super) fn has_conflict(start: &Start<'_>, directory: &Directory, databases: &BTreeSet<PathBuf>) -> bool {
-    let sets_changes_aside = |file: &PathBuf| {
+/// The databases whose start would meet `condition`. It claims nothing.
+fn find_starts(
+    start: &Start<'_>,
+    directory: &Directory,
+    databases: &BTreeSet<PathBuf>,
+    condition: fn(&PendingStart) -> bool,
+) -> BTreeSet<PathBuf> {
+    let examine = |file: &PathBuf| {
         // The real start reports any error.
         let (launch, options, mut setup) = start.launcher.prepare(directory.name(file).ok()?, true);
         setup.skips_missing = true;
         let pending = PendingStart::decide(&launch.name.url, file, options, setup).ok()?;
-        let sets_changes_aside = pending.sets_changes_aside();
+        let is_met = condition(&pending);
         drop(pending.claim(&|| false));
-        Some(sets_changes_aside)
+        is_met.then(|| file.clone())
     };
-    Jobs::new(super::WORKING_MAX, databases).map(sets_changes_aside).contains(&Some(true))
+    Jobs::new(super::WORKING_MAX, databases).map(examine).into_iter().flatten().collect()
+}
+
+/// Whether another machine has overtaken the unsent changes of one of these databases.
+pub(super) fn has_conflict(start: &Start<'_>, directory: &Directory, databases: &BTreeSet<PathBuf>) -> bool {
+    !find_starts(start, directory, databases, PendingStart::sets_changes_aside).is_empty()
+}
+
+/// Has every unsent replacement set aside if one of them, or a file that was renamed, cannot be kept.
+///
+/// That file may have the rows which another replacement removes from their stream. No name would have them then.
+pub(super) fn abandon_split_rotation(
+    start: &Start<'_>,
+    directory: &Directory,
+    databases: &BTreeSet<PathBuf>,
+) -> Result<()> {
+    let is_successor = |file: &&PathBuf| is_unsent_successor(file) || is_copied_successor(file);
+    let successors = BTreeSet::from_iter(databases.iter().filter(is_successor).cloned());
+    if successors.is_empty() {
+        return Ok(());
+    }
+    // A renamed file without a mirror begins a stream, or its start is refused.
+    let is_renamed = |file: &Path| vacated::has_changed_name(file) && has_stream(&OsFiles::default(), file);
+    let rotated = &successors | &databases.iter().filter(|file| is_renamed(file)).cloned().collect();
+    if rotated.len() == 1 {
+        return Ok(());
+    }
+    let replaced = find_starts(start, directory, &rotated, PendingStart::replaces_file);
+    let kept = &successors - &replaced;
+    if replaced.is_empty() || kept.is_empty() {
+        return Ok(());
+    }
+    // The others come last, so that a start after a crash still finds the reason.
+    for file in kept.iter().chain(successors.intersection(&replaced)) {
+        DirectoryRecord::forget_old_names(file);
+        abandon_successor(file, start.launcher.options.clone())?;
+    }
+    let named = |files: &BTreeSet<PathBuf>| names(&Vec::from_iter(files.iter().map(|it| it.display().to_string())));
+    log!(
+        "warning: the program's last renames were not replicated, and {} cannot be kept. These are set aside too, because \
+         they may replace rows that no other database has: {}",
+        named(&replaced),
+        named(&kept)
+    );
+    Ok(())
 }
 
 /// Without `--files`, the databases may be those of independent tenants, and each keeps what it can.

@@ -14,6 +14,8 @@ use std::path::{Path, PathBuf};
 
 /// The paths of one examination of the directory.
 pub(super) struct Examination<'a> {
+    /// What the folders have reported, in order.
+    pub events: &'a [(PathBuf, Change)],
     pub walked: &'a BTreeSet<PathBuf>,
     /// Those whose `-journal`, `-wal` or `-shm` has had an event.
     pub journaled: &'a BTreeSet<PathBuf>,
@@ -60,10 +62,9 @@ impl Downloads {
 
     /// Moves the unfinished ones among the databases that were found to the uncovered paths.
     pub fn hold_back(&mut self, files: &mut impl Files, examination: &Examination<'_>, found: &mut Found) {
-        let changes = files.take_changes();
-        self.note_changes(&changes);
+        self.note_changes(examination.events);
         // Another file has that name now.
-        for (path, _) in changes.iter().filter(|(_, change)| *change == Change::Entry) {
+        for (path, _) in examination.events.iter().filter(|(_, change)| *change == Change::Entry) {
             self.held_back.remove(path);
         }
         let was_walked = |file: &PathBuf, _: &mut Download| file.ancestors().any(|it| examination.walked.contains(it));

@@ -15,7 +15,7 @@ pub use classify::Uncovered;
 
 use crate::error::{Error, Result};
 use crate::machine::Changes;
-use crate::platform::Watch;
+use crate::platform::{Change, Watch};
 use classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, WAL_SUFFIXES, with_suffix, without_suffix};
 use downloads::{Downloads, Examination};
 use exclude::Exclusions;
@@ -218,14 +218,22 @@ impl<F: Files> Tree<F> {
         // A database that has just left its name may have been renamed to any of them.
         let may_be_renamed = changes.has_removal || self.has_just_removed;
         self.has_just_removed = changes.has_removal;
+        let events = self.files.take_changes();
+        // A capture that waits for its server would notice only afterwards that another file has its name.
+        changes.has_removal |= events.iter().any(|(path, it)| *it == Change::Entry && members.contains_key(path));
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
         let is_taken = |file: &&PathBuf| {
             let has_had_database = self.freed.contains(*file) || self.files.exists(&with_suffix(file, CAPTURE_SUFFIX));
             has_had_database && !self.renamed.contains(*file)
         };
         let taken = BTreeSet::from_iter(found.databases.iter().filter(is_taken).cloned());
-        let examination =
-            Examination { walked: &changed, journaled: &journaled, taken: &taken, has_catalog: self.has_catalog };
+        let examination = Examination {
+            events: &events,
+            walked: &changed,
+            journaled: &journaled,
+            taken: &taken,
+            has_catalog: self.has_catalog,
+        };
         self.downloads.hold_back(&mut self.files, &examination, &mut found);
         changes.is_provisional = self.downloads.has_provisional();
         changes.created = self.account(&changed, found);

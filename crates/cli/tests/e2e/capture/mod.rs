@@ -62,4 +62,6 @@ mod threads;
 #[cfg(target_os = "linux")]
 mod unsent_renames;
 #[cfg(target_os = "linux")]
+mod unsent_rotations;
+#[cfg(target_os = "linux")]
 mod vacated;

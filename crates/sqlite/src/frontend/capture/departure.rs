@@ -135,10 +135,13 @@ pub fn is_unlogged_successor(file: &Path) -> bool {
 /// The same, and also if a start has logged that replacement, and its stream is not known to have it.
 #[must_use]
 pub fn is_unsent_successor(file: &Path) -> bool {
-    let context = Context::new(file, Options::default());
+    has_unsent_replacement(&Context::new(file, Options::default())) || is_unlogged_successor(file)
+}
+
+fn has_unsent_replacement(context: &Context) -> bool {
     let is_unsent =
         |commit| open_meta(&*context.disk, &context.mirror).is_ok_and(|(_, meta)| meta.acknowledged_lsn < commit);
-    State::load(&context).is_ok_and(|state| state.replacement.is_some_and(is_unsent)) || is_unlogged_successor(file)
+    State::load(context).is_ok_and(|state| state.replacement.is_some_and(is_unsent))
 }
 
 /// Like [`is_unlogged_successor`], if `file` is not the one that was seen, as in a copy of its folder. A start does not trust it.
@@ -147,6 +150,23 @@ pub fn is_copied_successor(file: &Path) -> bool {
     let context = Context::new(file, Options::default());
     let is_other = |state: State| state.source.is_some() && state.source != context.file_in_place();
     State::load(&context).is_ok_and(|state| !state.replaces.is_empty() && is_other(state))
+}
+
+/// Makes the next start set `file` aside, although an earlier run has seen it take a database's name.
+/// # Errors
+/// The capture directory is in use, or cannot be changed.
+pub fn abandon_successor(file: &Path, options: Options) -> Result<(), CaptureError> {
+    let context = Context::new(file, options);
+    let _lock = context.lock()?;
+    // First, or a start after a crash would send the replacement like any other commit.
+    if has_unsent_replacement(&context) {
+        rebuild::retire(&context, false)?.delete_if_sent(&context);
+    }
+    State::update(&context, |state| {
+        state.overwritten = true;
+        state.replaces.clear();
+        state.replacement = None;
+    })
 }
 
 /// Whether `file` is missing, and its mirror is only what a start has downloaded before it ended.
@@ -260,6 +280,11 @@ impl Setup {
     pub fn add_unconfirmed_predecessor(&self, file: &Path) {
         let predecessor = Predecessor { meta: None, checksums: Vec::new(), has_moved: false };
         lock(&self.predecessors).entry(file.to_owned()).or_insert(predecessor);
+    }
+
+    /// The same for a name whose file an earlier run has seen replace its database, and has not logged.
+    pub fn resume_replacement(&self, file: &Path) {
+        succession::resume(&Context::new(file, Options::default()).with_setup(self.clone()));
     }
 
     /// The same for a name under which an earlier run has seen another kind of file replace its database.

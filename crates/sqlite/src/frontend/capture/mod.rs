@@ -51,9 +51,9 @@ pub use advice::{describe_stop, key_flag, quoted};
 pub use catalog_stream::CatalogStream;
 pub use decide::{evidence, hold, locks, machine};
 pub use departure::{
-    Departure, delete_outdated, delete_outdated_copy, discard_moved_mirror, has_only_outdated_mirror,
-    is_copied_successor, is_only_downloaded, is_unlogged_successor, is_unsent_successor, record_reused_name,
-    was_killed_in_place,
+    Departure, abandon_successor, delete_outdated, delete_outdated_copy, discard_moved_mirror,
+    has_only_outdated_mirror, is_copied_successor, is_only_downloaded, is_unlogged_successor, is_unsent_successor,
+    record_reused_name, was_killed_in_place,
 };
 pub use directory::DirectoryStream;
 pub use entries::is_captures_name;

@@ -10,7 +10,7 @@ use crate::tree::files::OsFiles;
 use crate::tree::{Tree, Uncovered};
 use highwater_disk::OsDisk;
 use highwater_sqlite::bind::bound_to;
-use highwater_sqlite::capture::{self, Condition, StreamEnd, UnfinishedCopy};
+use highwater_sqlite::capture::{self, Condition, StartLine, StreamEnd, UnfinishedCopy};
 use highwater_sqlite::engine::status_page::CaptureStatus;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,6 +31,9 @@ pub(crate) struct DirectoryRecord {
     /// The database's old names that the URL's record lacked when this was written.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed_from: BTreeMap<String, StreamEnd>,
+    /// The last start on this disk. Any later line at the URL is another machine's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    last_start: Option<StartLine>,
     /// Why the directory as a whole is not protected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     condition: Option<String>,
@@ -51,6 +54,7 @@ impl DirectoryRecord {
             excluded: excluded.clone(),
             root_inode: root.metadata().ok().map(|root| root.ino()),
             renamed_from,
+            last_start: Self::load(file).and_then(|record| record.last_start),
             condition: None,
         };
         record.save(file);
@@ -73,6 +77,17 @@ impl DirectoryRecord {
     pub fn forget_old_names(file: &Path) {
         if let Some(record) = Self::load(file) {
             Self { renamed_from: BTreeMap::new(), ..record }.save(file);
+        }
+    }
+
+    /// The latest that these databases have recorded.
+    pub fn last_start(files: &BTreeSet<PathBuf>) -> Option<StartLine> {
+        files.iter().filter_map(|file| Self::load(file)?.last_start).max_by_key(|line| line.offset)
+    }
+
+    pub fn set_last_start(file: &Path, last_start: Option<StartLine>) {
+        if let Some(record) = Self::load(file) {
+            Self { last_start, ..record }.save(file);
         }
     }
 
@@ -326,6 +341,14 @@ mod tests {
         let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
         let is_excluded = |path: &str| record.excluded.matches("/volume".as_ref(), path.as_ref());
         assert_eq!(["a.txt", "a.db", "b.db"].map(is_excluded), [true, false, true]);
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_the_last_start_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/directory-1-last-start.json"));
+        let record: DirectoryRecord = serde_json::from_str(golden).unwrap();
+        assert_eq!(record.last_start.map(|line| line.offset), Some(34));
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

@@ -13,7 +13,7 @@ use crate::names::stream_url;
 use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
-use crate::rotation::Rotations;
+use crate::rotation::{Age, Rotations};
 use crate::tree::classify::{has_no_place_for_folder, has_stream};
 use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
@@ -277,6 +277,9 @@ impl Launcher {
                     self.registry.rotations.note_move(old, &name.relative);
                 }
                 DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, old_names);
+                if let Some(starts) = directory.ownership.starts.get() {
+                    DirectoryRecord::set_last_start(&name.file, starts.own_line());
+                }
                 if let Some(condition) = &*self.registry.whole_condition.locked() {
                     DirectoryRecord::set_condition(&name.file, Some(condition));
                 }
@@ -322,7 +325,12 @@ impl Host for Launcher {
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
         // A start in an outage leaves a replacement of the last run to this one.
-        self.registry.rotations.note_join(&name.relative, replaces_database || is_unlogged_successor(file));
+        let is_replacement = replaces_database || is_unlogged_successor(file);
+        self.registry.rotations.note_join(&name.relative, is_replacement);
+        // A catalog orders the commits of its databases by itself.
+        if is_replacement && self.registry.files.get().is_none() {
+            self.registry.rotations.note_age(&name.relative, Age::of(file));
+        }
         let (launch, options, mut setup) = self.prepare(name, is_listed);
         setup.replacement_guard = Some(self.replacement_guard(&launch.name));
         self.leftovers.remove_now(file);

@@ -2,14 +2,40 @@
 //!
 //! Until that file is replicated, only the old name's stream has its rows. If the new database replaced them first, the
 //! loss of the machine would leave confirmed writes under neither name. Nothing shows where a copy has come from, so a
-//! replacement waits for every *arrival*: a database under a new name that is not replicated yet.
+//! replacement waits for every *arrival*: a database under a new name that is not replicated yet. The copy may also have
+//! gone into an archive that exists, so it waits for older replacements too, and for the commits that others have had.
 
 use crate::renames::Captured;
 use highwater_base::Lock as _;
 use highwater_client::code::{Class, Coded as _};
+use highwater_sqlite::capture::EarlierCommits;
 use std::cell::LazyCell;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::sync::{Arc, Mutex};
+
+/// More replacements than this are taken for a restore of their folder, and are not sent one after the other.
+const ORDERED_REPLACEMENTS_MAX: usize = 16;
+
+/// When a file was last changed. Within one tick of the clock, the larger file is more likely the archive.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Age {
+    changed_at: (i64, i64),
+    bytes: Reverse<u64>,
+}
+
+impl Age {
+    /// It takes the change time, which a copy cannot keep and a rename moves.
+    pub fn of(file: &Path) -> Self {
+        let of_file = |file: std::fs::Metadata| Self {
+            changed_at: (file.ctime(), file.ctime_nsec()),
+            bytes: Reverse(file.len()),
+        };
+        file.metadata().map(of_file).unwrap_or_default()
+    }
+}
 
 /// How far the first upload of a name's file is.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -31,6 +57,8 @@ struct Order {
     arrivals: BTreeSet<String>,
     /// The arrivals that each replacement waits for. `None` until the examination that has found it ends.
     replacements: BTreeMap<String, Option<BTreeSet<String>>>,
+    /// The replacements that are not replicated yet, as they were when they joined. A catalog orders its own.
+    ages: BTreeMap<String, Age>,
 }
 
 impl Order {
@@ -41,7 +69,19 @@ impl Order {
         if names.iter().any(|awaited| *awaited == name) { Vec::new() } else { names }
     }
 
+    /// The age of a replacement that waits for the older ones. One that a move precedes does not, so no two wait for each other.
+    fn waiting_age(&self, name: &str) -> Option<Age> {
+        let is_moved_here = || self.ages.keys().any(|other| self.chain(other).iter().any(|moved| *moved == name));
+        self.ages.get(name).copied().filter(|_| self.ages.len() <= ORDERED_REPLACEMENTS_MAX && !is_moved_here())
+    }
+
+    fn older_than(&self, name: &str) -> impl Iterator<Item = &String> {
+        let older = |own| self.ages.iter().filter(move |(_, age)| **age < own).map(|(other, _)| other);
+        self.waiting_age(name).into_iter().flat_map(older)
+    }
+
     fn join(&mut self, name: &str, is_replacement: bool) {
+        self.ages.remove(name);
         // An arrival waits for no other, so that no two wait for each other.
         if is_replacement {
             self.arrivals.remove(name);
@@ -56,6 +96,7 @@ impl Order {
         let is_due = |name: &str| matches!(upload(name), Upload::Unsent(_) | Upload::Stuck);
         self.moves.retain(|_, new| is_due(new));
         self.arrivals.retain(|name| is_due(name));
+        self.ages.retain(|name, _| is_due(name));
         self.replacements.retain(|name, awaited| {
             // One that has left may have arrived under another name. Other later arrivals would make the wait endless.
             awaited.take_if(|names| names.iter().any(|name| upload(name) == Upload::Missing));
@@ -76,61 +117,123 @@ impl Order {
             return Some(0);
         }
         let moved = self.chain(name).into_iter().map_while(|name| bytes(upload(name)));
-        let arrived = awaited.into_iter().flatten().flatten().map(|name| upload(name));
+        let arrived = awaited.into_iter().flatten().flatten().chain(self.older_than(name)).map(|name| upload(name));
         moved.chain(arrived.filter(|upload| *upload != Upload::Stuck).filter_map(bytes)).reduce(u64::saturating_add)
     }
 }
 
-fn uploads<M: Captured>(members: Vec<Arc<M>>) -> impl Fn(&str) -> Upload {
-    let members = BTreeMap::from_iter(members.into_iter().map(|member| (member.relative().to_owned(), member)));
-    move |name| match members.get(name).map(|member| member.capture()) {
-        None => Upload::Missing,
-        Some(capture) if capture.is_file_replicated() => Upload::Replicated,
-        Some(capture) => {
-            let health = capture.health();
-            let is_faulty = health.is_missing || health.cause.is_some_and(|cause| cause.class() != Class::Outage);
-            // A file that was renamed again shows a fault too, until the next examination.
-            if is_faulty && capture.logged_commit() == 0 && !capture.has_left() {
-                Upload::Stuck
-            } else {
-                Upload::Unsent(health.pending_bytes)
+/// The members by their names.
+struct Members<M>(BTreeMap<String, Arc<M>>);
+
+impl<M: Captured> Members<M> {
+    fn of(members: Vec<Arc<M>>) -> Self {
+        Self(members.into_iter().map(|member| (member.relative().to_owned(), member)).collect())
+    }
+
+    fn upload(&self, name: &str) -> Upload {
+        match self.0.get(name).map(|member| member.capture()) {
+            None => Upload::Missing,
+            Some(capture) if capture.is_file_replicated() => Upload::Replicated,
+            Some(capture) => {
+                let health = capture.health();
+                let is_faulty = health.is_missing || health.cause.is_some_and(|cause| cause.class() != Class::Outage);
+                // A file that was renamed again shows a fault too, until the next examination.
+                if is_faulty && capture.logged_commit() == 0 && !capture.has_left() {
+                    Upload::Stuck
+                } else {
+                    Upload::Unsent(health.pending_bytes)
+                }
+            }
+        }
+    }
+}
+
+/// The unsent commits that a member had when some replacements joined. Later ones would make their wait endless.
+struct Precedence {
+    member: String,
+    commits: EarlierCommits,
+    replacements: BTreeSet<String>,
+}
+
+#[derive(Default)]
+struct State {
+    order: Order,
+    precedences: Vec<Precedence>,
+}
+
+impl State {
+    /// Notes the commits that the replacements which have just joined must follow.
+    fn note_commits<M: Captured>(&mut self, members: &Members<M>) {
+        let Order { replacements, arrivals, ages, .. } = &self.order;
+        let has_just_joined = |name: &&String| replacements.get(*name).is_some_and(Option::is_none);
+        let joined = BTreeSet::from_iter(ages.keys().filter(has_just_joined).cloned());
+        if joined.is_empty() {
+            return;
+        }
+        // The order has the first uploads. A database that the command line names has no path in the directory.
+        let is_other = |name: &String| !ages.contains_key(name) && !arrivals.contains(name) && !name.is_empty();
+        for (name, member) in members.0.iter().filter(|(name, _)| is_other(name)) {
+            if let Some(commits) = member.capture().earlier_commits() {
+                self.precedences.push(Precedence { member: name.clone(), commits, replacements: joined.clone() });
             }
         }
     }
 }
 
 #[derive(Default)]
-pub(crate) struct Rotations(Mutex<Order>);
+pub(crate) struct Rotations(Mutex<State>);
 
 impl Rotations {
     pub fn note_move(&self, old: &str, new: &str) {
-        self.0.locked().moves.insert(old.to_owned(), new.to_owned());
+        self.0.locked().order.moves.insert(old.to_owned(), new.to_owned());
     }
 
     /// Must precede the start of its capture, and [`Self::settle`] must follow.
     pub fn note_join(&self, name: &str, is_replacement: bool) {
-        self.0.locked().join(name, is_replacement);
+        let mut state = self.0.locked();
+        state.order.join(name, is_replacement);
+        state.precedences.retain(|it| it.member != name);
+    }
+
+    /// Makes a replacement that has just joined wait for all that other databases have had before it.
+    pub fn note_age(&self, name: &str, age: Age) {
+        self.0.locked().order.ages.insert(name.to_owned(), age);
     }
 
     /// Forgets what needs no wait. Every database that has been found must be among the members.
     pub fn settle<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) {
-        let mut order = self.0.locked();
-        if !order.moves.is_empty() || !order.arrivals.is_empty() || !order.replacements.is_empty() {
-            order.settle(uploads(members()));
+        let state = &mut *self.0.locked();
+        let Order { moves, arrivals, replacements, ages } = &state.order;
+        if moves.is_empty() && arrivals.is_empty() && replacements.is_empty() && ages.is_empty() {
+            return;
         }
+        let members = Members::of(members());
+        state.note_commits(&members);
+        state.order.settle(|name| members.upload(name));
+        state.precedences.retain_mut(|Precedence { member, commits, replacements }| {
+            replacements.iter().any(|name| state.order.ages.contains_key(name))
+                && members.0.get(member).is_some_and(|member| member.capture().bytes_until(commits).is_some())
+        });
     }
 
     /// A name sorts after those that it waits for.
-    pub fn rank(&self, name: &str) -> (usize, bool) {
-        let order = self.0.locked();
-        (order.chain(name).len(), order.replacements.contains_key(name))
+    pub fn rank(&self, name: &str) -> impl Ord + use<> {
+        let order = &self.0.locked().order;
+        let is_replacement = order.replacements.contains_key(name) || order.ages.contains_key(name);
+        (order.waiting_age(name), order.chain(name).len(), is_replacement)
     }
 
     /// The bytes that the uploads before `name` have left to send. `None` once it need not wait.
     pub fn awaited_bytes<M: Captured>(&self, name: &str, members: impl FnOnce() -> Vec<Arc<M>>) -> Option<u64> {
         // Every replacement polls this, and most wait for no other name.
-        let upload = LazyCell::new(|| uploads(members()));
-        self.0.locked().awaited_bytes(name, |name| upload(name))
+        let members = LazyCell::new(|| Members::of(members()));
+        let State { order, precedences } = &mut *self.0.locked();
+        // A member that has left may be about to join again, with a copy.
+        let unsent = |it: &mut Precedence| {
+            members.0.get(&it.member).map_or(Some(0), |member| member.capture().bytes_until(&mut it.commits))
+        };
+        let earlier = precedences.iter_mut().filter(|it| it.replacements.contains(name)).filter_map(unsent);
+        earlier.chain(order.awaited_bytes(name, |name| members.upload(name))).reduce(u64::saturating_add)
     }
 }
 
@@ -167,6 +270,28 @@ mod tests {
             }
             order.settle(|name| uploads[name]);
             assert_eq!(order.awaited_bytes("app", |name| uploads[name]), awaited);
+        }
+    }
+
+    #[test]
+    fn replacements_follow_older_ones_and_never_each_other() {
+        const NAMES: [&str; 4] = ["a", "b", "c", "d"];
+        // Each name is moved to any name or to none, and has any of three ages.
+        let digits =
+            |number: usize, base: usize| (0..NAMES.len() as u32).map(move |place| number / base.pow(place) % base);
+        for (moves, ages) in (0..5_usize.pow(4)).flat_map(|moves| (0..3_usize.pow(4)).map(move |ages| (moves, ages))) {
+            let mut order = Order::default();
+            for ((name, new), age) in NAMES.into_iter().zip(digits(moves, 5)).zip(digits(ages, 3)) {
+                order.moves.extend(NAMES.get(new).map(|new| (name.to_owned(), (*new).to_owned())));
+                order.ages.insert(name.to_owned(), Age { changed_at: (age as i64, 0), ..Age::default() });
+            }
+            let mut sent = Vec::new();
+            while sent.len() < NAMES.len() {
+                let upload = |name: &str| if sent.contains(&name) { Upload::Replicated } else { Upload::Unsent(1) };
+                let is_ready = |name: &&str| !sent.contains(name) && order.awaited_bytes(name, upload).is_none();
+                sent.push(NAMES.into_iter().rfind(is_ready).unwrap_or_else(|| panic!("{:?} {ages}", order.moves)));
+            }
+            assert!(!order.moves.is_empty() || sent.is_sorted_by_key(|name| order.ages[*name]), "{sent:?}");
         }
     }
 }

@@ -23,7 +23,8 @@ use crate::tree::files::OsFiles;
 use crate::tree::{Tree, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    DirectoryStream, Started, UnusedFolder, WriterRecord, awaits_first_upload, create_directories, holds_database,
+    DirectoryStream, StartLine, Started, UnusedFolder, WriterRecord, awaits_first_upload, create_directories,
+    holds_database,
 };
 use std::collections::BTreeSet;
 use std::fs::ReadDir;
@@ -162,8 +163,10 @@ impl DirectoryStart<'_> {
         let live = files.iter().filter(|file| !is_deleted(file));
         moved::mark_replaced_with_folder(live, &record, &found, directory, &start.config.options)?;
         moved::discard_mirrors(&mut found, directory, &start.config.options)?;
+        // A catalog has its own record of the last writer.
+        let last_start = DirectoryRecord::last_start(&on_disk).filter(|_| self.files.is_none());
         if is_listed && self.files.is_none() && !start.config.options.adopt {
-            unsent::abandon_split_rotation(start, directory, &found.databases)?;
+            unsent::abandon_split_rotation(start, directory, &found.databases, last_start)?;
         }
         vacated::resume_renames(&found.databases, is_listed.then_some(&mut record.renamed), directory, start.launcher)?;
         let mut displaced = BTreeSet::new();
@@ -257,8 +260,14 @@ impl DirectoryStart<'_> {
         }
         let stream = DirectoryStream::new(url, &start.config.options)?;
         if is_listed {
+            // After a kill in between, this start's own line must not pass for another machine's.
+            self.record_last_start(&on_disk, None);
             self.claim(&stream, &record, &displaced)?;
+            self.record_last_start(&on_disk, stream.own_line());
             self.record_losses(&losses, &mut record);
+        } else if let Some(line) = last_start {
+            // A database without a mirror cannot tell that another machine has claimed its stream since.
+            stream.continue_after(line);
         }
         if let Some(opening) = self.files {
             opening.follow_commits(&start.databases(), || start.catalog.last_commits(url))?;
@@ -300,6 +309,13 @@ impl DirectoryStart<'_> {
             record: is_listed.then_some(record),
             ..Ready::default()
         })
+    }
+
+    fn record_last_start(&self, on_disk: &BTreeSet<PathBuf>, line: Option<StartLine>) {
+        let started = self.start.databases().into_iter().map(|database| database.name.file.clone()).collect();
+        for file in on_disk.union(&started) {
+            DirectoryRecord::set_last_start(file, line);
+        }
     }
 
     /// Leaves only the databases that can have their names, and returns those whose folder has become a file.

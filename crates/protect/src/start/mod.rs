@@ -25,6 +25,7 @@ use crate::member::{Database, Directory, Launch, Launcher, Named};
 use crate::ownership::{Nesting, Ownership};
 use crate::record::{note_lost_history, report_damaged_database};
 use crate::roster::Roster;
+use crate::rotation::Age;
 use crate::tree::Tree;
 use crate::tree::classify::{has_stream, is_database};
 use crate::tree::files::OsFiles;
@@ -241,6 +242,7 @@ impl Start<'_> {
         let rotations = &self.launcher.registry.rotations;
         if successors.contains(&name.file) {
             rotations.note_join(&name.relative, true);
+            rotations.note_age(&name.relative, Age::of(&name.file));
             setup.replacement_guard = Some(self.launcher.replacement_guard(name));
         }
         let pending = PendingStart::decide(&name.url, &name.file, options, setup)

@@ -1,15 +1,18 @@
-//! A program that renames its database over an archive and creates a new one, all during an outage.
+//! A program that moves its database over an archive and creates a new one, before either is replicated.
 
 use super::closing::unseen;
 use super::directories::confirm;
-use super::gate::Gated;
+use super::gate::{Gated, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{Running, insert};
 use super::vacated::{LIVE, databases, rename};
-use crate::content::SHELL;
-use crate::fixture::wait_for;
+use crate::content::{SHELL, stock_write};
+use crate::fixture::{signal, wait_for};
+use rustix::process::Signal;
 use std::fs;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
 
 const ARCHIVE: &str = "data/archive.db";
 
@@ -53,11 +56,11 @@ fn assert_start_gives(place: &Place, expected: [&str; 2]) {
 /// Regression: the archive was set aside and the new database kept, so that no name had the confirmed row 1.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn rotation_is_undone_as_a_whole_if_another_machine_has_written_to_one_of_its_names() {
+fn rotation_is_undone_as_a_whole_if_another_machine_has_started_since() {
     for (written, expected) in [
         (Some("archive.db"), ["app.db 1", "archive.db 9,2"]),
         (Some("app.db"), ["app.db 1,2", "archive.db 9"]),
-        (None, ["app.db 7", "archive.db 1"]),
+        (None, ["app.db 1", "archive.db 9"]),
     ] {
         let (mut place, gated) = rotated_in_outage();
         drop(gated);
@@ -109,4 +112,96 @@ fn program_can_rotate_again_as_soon_as_it_starts_in_the_outage() {
     fs::write(place.path("stop"), "").unwrap();
     assert!(!running.ends(0, "all changes").contains("starts empty"));
     assert_start_gives(&place, ["app.db 8", "archive.db 7"]);
+}
+
+/// Regression: the start in the outage knew of no earlier claim, and so took the streams from the running machine.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn machine_that_has_restarted_in_the_outage_is_fenced_by_one_that_has_started_since() {
+    let (mut place, gated) = rotated_in_outage();
+    drop(gated);
+    let old = place.gated("URL data/");
+    signal(&old.capture.process, Signal::STOP);
+    place.set_down(false);
+    let new = place.gated("URL other/");
+    stock_write(&place.path("other/app.db"), &insert(2));
+    confirm(&new);
+    signal(&old.capture.process, Signal::CONT);
+    old.capture.ends(100, "fenced");
+    stock_write(&place.path("other/archive.db"), &insert(3));
+    confirm(&new);
+    assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["1,2", "9,3"]);
+}
+
+/// The ways in which a program puts the rows of its database into an archive that exists, besides a rename.
+const ARCHIVINGS: [fn(&Place); 3] = [
+    |place| _ = fs::copy(place.path(LIVE), place.path(ARCHIVE)).expect("it can be copied"),
+    |place| {
+        stock_write(&place.path(LIVE), &format!("VACUUM INTO '{}'", place.path("copy.db").display()));
+        rename(place, "copy.db", ARCHIVE);
+    },
+    |place| {
+        let copy = "CREATE TABLE main.large AS SELECT * FROM live.large; UPDATE t SET n = (SELECT n FROM live.t)";
+        stock_write(&place.path(ARCHIVE), &format!("ATTACH '{}' AS live; {copy}", place.path(LIVE).display()));
+    },
+];
+
+/// The streams have the row 1 in a large database, and 9 in the archive.
+fn with_large_database() -> (Place, Gated) {
+    let place = Place::new(Kind::Server);
+    create(&place, ARCHIVE, 9);
+    create(&place, LIVE, 1);
+    stock_write(&place.path(LIVE), "CREATE TABLE large AS SELECT randomblob(500000)");
+    // In a run of its own, because the link holds each connection that has sent as much.
+    place.run("protect URL data/ -- true").ok();
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    (place, gated)
+}
+
+/// Returns once the new database has joined the run.
+fn archive_and_create(place: &Place, gated: &mut Gated, archive: fn(&Place)) {
+    archive(place);
+    fs::remove_file(place.path(LIVE)).expect("it can be removed");
+    create(place, LIVE, 7);
+    gated.capture.wait_for("app.db to");
+}
+
+/// Regression: the new database replaced the old rows while the archive was still on its way.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_is_replicated_after_a_copy_of_the_old_one() {
+    for (number, archive) in ARCHIVINGS.into_iter().enumerate() {
+        for restarts in [false, true] {
+            let (place, mut gated) = with_large_database();
+            place.link.holds_uploads.store(true, SeqCst);
+            archive_and_create(&place, &mut gated, archive);
+            if restarts {
+                drop(gated);
+                gated = place.gated("URL data/");
+            }
+            let client = respond(&gated);
+            // Long enough for an upload that does not wait.
+            std::thread::sleep(Duration::from_secs(1));
+            assert_eq!(place.restored("URL/app.db"), "1", "{number} {restarts}");
+            place.link.holds_uploads.store(false, SeqCst);
+            assert_eq!(line(&client), Ok("saved\n".to_owned()));
+            assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
+        }
+    }
+}
+
+/// Regression: the copy was set aside and the new database kept, so that no name had the confirmed row 1.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_is_set_aside_together_with_a_copy_of_the_old_one() {
+    for archive in ARCHIVINGS {
+        let (mut place, mut gated) = with_large_database();
+        place.set_down(true);
+        archive_and_create(&place, &mut gated, archive);
+        drop(gated);
+        place.set_down(false);
+        place.sql("URL other/", "other/archive.db", &insert(2)).ok();
+        assert_start_gives(&place, ["app.db 1", "archive.db 9,2"]);
+    }
 }

@@ -46,11 +46,12 @@ pub(super) fn is_untouched(context: &Context, state: &State, view: &View, at: Ch
     can_check && view.pages == at.pages && state.closed.is_some_and(is_same)
 }
 
-/// For a start's warning. The exact test links the file, which moves its change time, so a closed one is spared that.
+/// For a start's warning. The exact test links the file, which moves its change time. So a closed one is spared that, and
+/// so is a replacement, whose change time orders its upload.
 pub(super) fn is_mounted_alone(context: &Context) -> bool {
     let device = |path: &Path| path.metadata().ok().map(|found| found.dev());
-    let is_closed = State::load(context).is_ok_and(|state| state.closed.is_some());
-    if is_closed && device(&context.source.database) == device(&context.folder) {
+    let needs_time = |state: State| state.closed.is_some() || state.replacement.is_some() || !state.replaces.is_empty();
+    if State::load(context).is_ok_and(needs_time) && device(&context.source.database) == device(&context.folder) {
         return false;
     }
     is_on_other_mount(&context.source.database, &context.folder)

@@ -12,6 +12,7 @@ use crate::sys::guard::lock;
 use highwater_api::copies::{Exchange, REPORTS_MAX};
 use highwater_base::{Incarnation, Offset};
 use highwater_client::{Append, Written};
+use serde::{Deserialize, Serialize};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
@@ -48,6 +49,14 @@ impl End {
             _ => false,
         }
     }
+}
+
+/// Where the line of a start ends in its directory's stream.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StartLine {
+    incarnation: u64,
+    /// A later start has a higher one.
+    pub offset: u64,
 }
 
 /// The stream of a directory's starts.
@@ -117,8 +126,22 @@ impl DirectoryStream {
         Ok(result?)
     }
 
-    /// Whether another start has followed this one. Without a claim, that counts from the first response on: a late
-    /// claim would fence a machine that has started since.
+    /// The last line that is known not to be a later start's.
+    #[must_use]
+    pub fn own_line(&self) -> Option<StartLine> {
+        let End::At(incarnation, end) = *lock(&self.known) else { return None };
+        Some(StartLine { incarnation: incarnation.get(), offset: end.0 })
+    }
+
+    /// Takes the line of this disk's last start for this one's, which has made no claim.
+    pub fn continue_after(&self, line: StartLine) {
+        if let Some(incarnation) = Incarnation::new(line.incarnation) {
+            *lock(&self.known) = End::At(incarnation, Offset(line.offset));
+        }
+    }
+
+    /// Whether another start has followed this one. Without a claim or an [earlier line](Self::continue_after), that
+    /// counts from the first response on: a late claim would fence a machine that has started since.
     /// # Errors
     /// The server did not respond within `timeout`.
     pub fn is_taken_over(&self, timeout: Duration) -> Result<bool, CaptureError> {

@@ -55,7 +55,7 @@ pub use departure::{
     has_only_outdated_mirror, is_copied_successor, is_only_downloaded, is_unlogged_successor, is_unsent_successor,
     record_reused_name, was_killed_in_place,
 };
-pub use directory::DirectoryStream;
+pub use directory::{DirectoryStream, StartLine};
 pub use entries::is_captures_name;
 pub use faults::is_interference;
 pub use folder::UnusedFolder;
@@ -70,6 +70,7 @@ pub use pending::PendingStart;
 pub use record_streams::record_content_type;
 pub use run::handle::{Capture, Finished, Sidecar};
 pub use run::lingering::ReplacedFile;
+pub use run::precedence::EarlierCommits;
 pub use run::worker::full_comparisons;
 pub use setup::{ClaimGuard, FileGuard, ReplacementGuard, Setup, Usage};
 pub use source::read_published;

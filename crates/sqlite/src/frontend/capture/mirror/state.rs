@@ -55,7 +55,7 @@ pub(crate) struct State {
     /// A start has found the source with its data, and the stream is not known to have acknowledged any of it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub imported: bool,
-    /// The commit in which a start has logged what `replaces` had recorded. It waits for other uploads for as long as it is unsent.
+    /// The commit that has logged what `replaces` had recorded. After a start, it waits for other uploads while it is unsent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replacement: Option<u64>,
     /// The mirror's last claim in a bucket. While that is the bucket's last too, no other machine has written.

@@ -349,7 +349,7 @@ impl Capture {
         is_released && !self.shared.mirror.get().is_some_and(|mirror| mirror.replication.needs_repair())
     }
 
-    fn issue_ticket(&self, queue: &mut Queue) -> u64 {
+    pub(super) fn issue_ticket(&self, queue: &mut Queue) -> u64 {
         queue.has_issued_ticket = true;
         if self.has_no_commit() { 0 } else { queue.ticket() }
     }
@@ -456,7 +456,7 @@ impl Capture {
         self.context.file_guard().is_some_and(|guard| guard.has_ended()) && mirror.engine.is_held_back()
     }
 
-    fn progress(&self, queue: &Queue) -> Progress {
+    pub(super) fn progress(&self, queue: &Queue) -> Progress {
         let progress = self.local_progress(queue);
         let Some(mirror) = self.shared.mirror.get() else { return progress };
         let replicated = mirror.engine.progress();

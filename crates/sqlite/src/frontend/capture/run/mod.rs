@@ -9,6 +9,7 @@ pub(super) mod lingering;
 pub(super) mod monitor;
 pub(super) mod open_gate;
 mod pace;
+pub(super) mod precedence;
 pub(super) mod queue;
 pub(super) mod removal;
 pub(super) mod sleep;

@@ -201,7 +201,10 @@ pub(crate) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Resu
     mirror.engine.leave_standby();
     mirror.log_replacement(image, difference).map_err(|failed| mirror.error(failed))?;
     mirror.engine.sync_log()?;
-    Ok(State::following(context, Some(image.identity())).save(context)?)
+    let mut state = State::following(context, Some(image.identity()));
+    // Until it is sent, a start must not take it for a commit of the database that it replaces.
+    state.replacement = Some(mirror.engine.last_lsn());
+    Ok(state.save(context)?)
 }
 
 #[cfg(test)]

@@ -158,12 +158,15 @@ fn a_second_move_of_a_closed_url_says_that_it_is_outdated() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_database_that_a_fenced_program_creates_is_set_aside() {
-    let place = two_databases("--files");
-    let running = place.sidecar("URL one/");
-    place.run("protect URL two/ -- true").ok();
-    stock_write(&place.path("one/new.db"), CREATE);
-    write(&place, "one/upload", "tea");
-    running.ends(100, "new.db");
+    // An idle run asks for other starts after two seconds, which on a busy machine can be before the database exists.
+    let place = wait_for("a run that has found the database", || {
+        let place = two_databases("--files");
+        let running = place.sidecar("URL one/");
+        place.run("protect URL two/ -- true").ok();
+        stock_write(&place.path("one/new.db"), CREATE);
+        write(&place, "one/upload", "tea");
+        running.ends(100, "fenced").contains("new.db").then_some(place)
+    });
     for _ in 0..2 {
         place.run("protect URL one/ -- true").ok();
         assert!(!place.path("one/new.db").exists());

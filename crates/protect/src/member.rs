@@ -277,8 +277,8 @@ impl Launcher {
                     self.registry.rotations.note_move(old, &name.relative);
                 }
                 DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, old_names);
-                if let Some(starts) = directory.ownership.starts.get() {
-                    DirectoryRecord::set_last_start(&name.file, starts.own_line());
+                if let Some(line) = directory.ownership.starts.get().and_then(|starts| starts.own_line()) {
+                    DirectoryRecord::set_last_start(&name.file, Some(line));
                 }
                 if let Some(condition) = &*self.registry.whole_condition.locked() {
                     DirectoryRecord::set_condition(&name.file, Some(condition));

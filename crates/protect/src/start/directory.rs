@@ -24,7 +24,7 @@ use crate::tree::{Tree, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     DirectoryStream, StartLine, Started, UnusedFolder, WriterRecord, awaits_first_upload, create_directories,
-    holds_database,
+    holds_database, is_unsent_successor,
 };
 use std::collections::BTreeSet;
 use std::fs::ReadDir;
@@ -265,8 +265,10 @@ impl DirectoryStart<'_> {
             self.claim(&stream, &record, &displaced)?;
             self.record_last_start(&on_disk, stream.own_line());
             self.record_losses(&losses, &mut record);
-        } else if let Some(line) = last_start {
-            // A database without a mirror cannot tell that another machine has claimed its stream since.
+        } else if let Some(line) = last_start
+            && (has_unsent_member || on_disk.iter().any(|file| is_unsent_successor(file)))
+        {
+            // Unlike a database with a mirror of its own, these cannot tell that another machine has claimed their streams.
             stream.continue_after(line);
         }
         if let Some(opening) = self.files {

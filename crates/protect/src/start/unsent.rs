@@ -1,6 +1,6 @@
 //! One transaction or one rotation can change several databases, so a start must not keep the unsent changes of only some.
 
-use super::{Start, vacated};
+use super::Start;
 use crate::error::{Error, Result};
 use crate::inventory::DirectoryRecord;
 use crate::member::{Directory, Launch};
@@ -12,7 +12,7 @@ use highwater_sqlite::capture::{
     DirectoryStream, PendingStart, StartLine, abandon_successor, is_copied_successor, is_unsent_successor,
 };
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 /// The databases whose start would meet `condition`. It claims nothing.
 fn find_starts(
@@ -38,9 +38,9 @@ pub(super) fn has_conflict(start: &Start<'_>, directory: &Directory, databases: 
     !find_starts(start, directory, databases, PendingStart::sets_changes_aside).is_empty()
 }
 
-/// Has every unsent replacement set aside if the start may not keep all that the program did with it.
+/// Has the unsent replacements set aside whose old rows may be in a file that the start cannot keep.
 ///
-/// A file that is set aside may have the rows which a replacement removes from their stream. No name would have them then.
+/// They would remove those rows from their streams, and no name would have them then.
 pub(super) fn abandon_split_rotation(
     start: &Start<'_>,
     directory: &Directory,
@@ -52,29 +52,30 @@ pub(super) fn abandon_split_rotation(
     if successors.is_empty() {
         return Ok(());
     }
-    let named = |files: &BTreeSet<PathBuf>| names(&Vec::from_iter(files.iter().map(|it| it.display().to_string())));
-    // Nothing shows which database has a copy of the replaced rows, and that machine may have written to any.
-    let (reason, unkept) = if is_taken_over(start, directory, last_start)? {
-        ("another machine has started since".to_owned(), BTreeSet::new())
-    } else {
-        let unkept = find_unkept(start, directory, databases, &successors);
-        if unkept.is_empty() || successors.is_subset(&unkept) {
-            return Ok(());
-        }
-        (format!("{} cannot be kept", named(&unkept)), unkept)
+    let named = |files: &[PathBuf]| names(&Vec::from_iter(files.iter().map(|it| it.display().to_string())));
+    let abandon = |files: &[PathBuf], reason: &str| {
+        log!(
+            "warning: the program's last replacements of databases were not replicated, and {reason}. These are set \
+             aside, because they may replace rows that no other database has: {}",
+            named(files)
+        );
+        files.iter().try_for_each(|file| abandon_successor(file, start.launcher.options.clone()))?;
+        // Last, so that a start after a crash still finds the rest of the rotation.
+        files.iter().for_each(|file| DirectoryRecord::forget_old_names(file));
+        Ok(())
     };
-    let others = &successors - &unkept;
-    // The unkept ones come last, so that a start after a crash still finds the reason.
-    for file in others.iter().chain(successors.intersection(&unkept)) {
-        DirectoryRecord::forget_old_names(file);
-        abandon_successor(file, start.launcher.options.clone())?;
+    // Nothing shows which database has a copy of the replaced rows, and that machine may have written to any.
+    if is_taken_over(start, directory, last_start)? {
+        return abandon(&Vec::from_iter(successors), "another machine has started since");
     }
-    log!(
-        "warning: the program's last replacements of databases were not replicated, and {reason}. These are set aside, \
-         because they may replace rows that no other database has: {}",
-        named(&others)
-    );
-    Ok(())
+    let renames = find_renames(directory, databases, &successors);
+    let renamed = renames.iter().flat_map(|(old, new)| [old.clone(), new.clone()]).collect();
+    let unkept = find_starts(start, directory, &renamed, PendingStart::replaces_file);
+    let rotation = &connected(&unkept, &renames) & &successors;
+    if rotation.is_subset(&unkept) {
+        return Ok(());
+    }
+    abandon(&Vec::from_iter(rotation), &format!("{} cannot be kept", named(&Vec::from_iter(unkept))))
 }
 
 /// Whether another machine has started on the directory after this disk's `last_start`.
@@ -90,21 +91,29 @@ fn is_taken_over(start: &Start<'_>, directory: &Directory, last_start: Option<St
     }
 }
 
-/// The `successors` and the renamed databases that a start would replace with those of their streams.
-fn find_unkept(
-    start: &Start<'_>,
+/// Each of the `successors` with the new name of the database that it replaces, if a start may set that aside.
+fn find_renames(
     directory: &Directory,
     databases: &BTreeSet<PathBuf>,
     successors: &BTreeSet<PathBuf>,
-) -> BTreeSet<PathBuf> {
-    // A renamed file without a mirror begins a stream, or its start is refused.
-    let is_renamed = |file: &Path| vacated::has_changed_name(file) && has_stream(&OsFiles::default(), file);
-    let rotated = successors | &databases.iter().filter(|file| is_renamed(file)).cloned().collect();
-    if rotated.len() == 1 {
-        BTreeSet::new()
-    } else {
-        find_starts(start, directory, &rotated, PendingStart::replaces_file)
+) -> Vec<(PathBuf, PathBuf)> {
+    // Any other file begins a stream, or its start is refused.
+    let has_had_stream = |file: &&PathBuf| successors.contains(*file) || has_stream(&OsFiles::default(), file);
+    let old_names = |new: &PathBuf| DirectoryRecord::load(new).unwrap_or_default().renamed_from.into_keys();
+    let renames = databases
+        .iter()
+        .filter(has_had_stream)
+        .flat_map(|new| old_names(new).map(|old| (directory.root.join(old), new.clone())));
+    renames.filter(|(old, _)| successors.contains(old)).collect()
+}
+
+/// The `files`, and all that these `renames` lead to or from.
+fn connected(files: &BTreeSet<PathBuf>, renames: &[(PathBuf, PathBuf)]) -> BTreeSet<PathBuf> {
+    let mut found = files.clone();
+    while let Some((old, new)) = renames.iter().find(|(old, new)| found.contains(old) != found.contains(new)) {
+        found.extend([old.clone(), new.clone()]);
     }
+    found
 }
 
 /// Without `--files`, the databases may be those of independent tenants, and each keeps what it can.

@@ -84,6 +84,29 @@ fn rotation_is_undone_as_a_whole_if_one_of_its_files_was_replaced_unseen() {
     assert_start_gives(&place, ["app.db 1", "archive.db 9"]);
 }
 
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn tenant_keeps_its_new_database_if_that_of_another_is_set_aside() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, ARCHIVE, 9);
+    create(&place, LIVE, 1);
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    let replace = |name, row| {
+        create(&place, "new.db", row);
+        rename(&place, "new.db", name);
+    };
+    for (name, joined) in [(ARCHIVE, "archive.db to"), (LIVE, "app.db to")] {
+        replace(name, 7);
+        gated.capture.wait_for(joined);
+    }
+    drop(gated);
+    replace(ARCHIVE, 8);
+    place.set_down(false);
+    assert_start_gives(&place, ["app.db 7", "archive.db 9"]);
+}
+
 /// Regression: a capture that was waiting for the server did not leave, so the next start set both files aside.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]

@@ -114,6 +114,12 @@ impl Captures {
         self.registry.list_left()
     }
 
+    /// Names a replacement that is not replicated, and is not among these `members` because it was replaced again.
+    pub fn overtaken_replacement(&self, members: &[Arc<Database>]) -> Option<Condition> {
+        let is_member = |name: &str| members.iter().any(|member| member.name.relative == name);
+        self.registry.rotations.overtaken(is_member).map(|name| verdict::of_replacement(&name))
+    }
+
     /// See [`Registry::unrestored`].
     pub fn unrestored(&self) -> &[PathBuf] {
         self.registry.unrestored.get().map_or(&[], Vec::as_slice)

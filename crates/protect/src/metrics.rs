@@ -91,6 +91,7 @@ impl Summary {
     fn of(captures: &Captures, waits: &Waits) -> Self {
         let (mut list, view) = (captures.list(), captures.view());
         let mut summary = Self { databases: list.len(), asleep: view.asleep, ..Self::default() };
+        let overtaken = captures.overtaken_replacement(&list);
         // Like an empty file of the directory, it is not a database yet.
         list.retain(|it| {
             !(it.name.is_in_directory() && it.capture.has_no_commit() && it.capture.health().cause.is_none())
@@ -112,9 +113,10 @@ impl Summary {
             let health = database.capture.health();
             summary.add_database(&database.name.file, &health, verdict::of_health(health.clone()));
         }
-        for condition in [captures.links.check(), view.gap, captures.files.as_ref().and_then(Running::condition)]
-            .into_iter()
-            .flatten()
+        for condition in
+            [captures.links.check(), view.gap, overtaken, captures.files.as_ref().and_then(Running::condition)]
+                .into_iter()
+                .flatten()
         {
             summary.add(condition);
         }

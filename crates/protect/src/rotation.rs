@@ -75,6 +75,10 @@ impl Order {
         self.ages.get(name).copied().filter(|_| self.ages.len() <= ORDERED_REPLACEMENTS_MAX && !is_moved_here())
     }
 
+    fn overtaken(&self, is_member: impl Fn(&str) -> bool) -> Option<&String> {
+        self.ages.keys().chain(self.replacements.keys()).find(|name| !is_member(name))
+    }
+
     fn older_than(&self, name: &str) -> impl Iterator<Item = &String> {
         let older = |own| self.ages.iter().filter(move |(_, age)| **age < own).map(|(other, _)| other);
         self.waiting_age(name).into_iter().flat_map(older)
@@ -216,6 +220,11 @@ impl Rotations {
         });
     }
 
+    /// A replacement that has left before it was replicated, and whose name has no other capture yet.
+    pub fn overtaken(&self, is_member: impl Fn(&str) -> bool) -> Option<String> {
+        self.0.locked().order.overtaken(is_member).cloned()
+    }
+
     /// A name sorts after those that it waits for.
     pub fn rank(&self, name: &str) -> impl Ord + use<> {
         let order = &self.0.locked().order;
@@ -271,6 +280,18 @@ mod tests {
             order.settle(|name| uploads[name]);
             assert_eq!(order.awaited_bytes("app", |name| uploads[name]), awaited);
         }
+    }
+
+    #[test]
+    fn replacement_that_leaves_unsent_is_overtaken_until_the_examination_ends() {
+        let mut order = Order::default();
+        order.join("app", true);
+        order.ages.insert("app".to_owned(), Age::default());
+        order.settle(|_| Upload::Unsent(0));
+        assert_eq!(order.overtaken(|_| true), None);
+        assert_eq!(order.overtaken(|_| false).map(String::as_str), Some("app"));
+        order.settle(|_| Upload::Missing);
+        assert_eq!(order.overtaken(|_| false), None);
     }
 
     #[test]

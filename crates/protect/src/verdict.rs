@@ -62,6 +62,10 @@ pub fn of_published(read: &StatusRead) -> serde_json::Result<Option<String>> {
     Ok(of_status(&status, read.owner_lives).map(|condition| condition.message))
 }
 
+pub(crate) fn of_replacement(name: &str) -> Condition {
+    Condition::coded(Code::FirstUpload, format!("the file that has replaced {name} is not replicated yet"))
+}
+
 /// A restore would bring such a database back, because its deletion may yet turn out to be a mistake.
 pub(crate) fn of_lingering(database: &Database, has_catalog: bool) -> Condition {
     // A stop closes the database, and a catalog then records its deletion.

@@ -7,7 +7,7 @@ use crate::arrival;
 use crate::descriptors;
 use crate::driver::Host;
 use crate::error::{Error, Result};
-use crate::inventory::DirectoryRecord;
+use crate::inventory::{DirectoryRecord, bound_url};
 use crate::leftovers::Leftovers;
 use crate::names::stream_url;
 use crate::ownership::{Guard, Ownership};
@@ -20,8 +20,8 @@ use crate::tree::files::OsFiles;
 use crate::words::warn_of_default_window;
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Capture, Condition, Event, FileGuard, Options, ReplacedFile, ReplacementGuard, Setup, StreamEnd, is_interference,
-    is_unlogged_successor, is_unsent_successor, key_flag, quoted,
+    Capture, Condition, Event, FileGuard, Options, ReplacedFile, ReplacementGuard, Setup, StreamEnd,
+    discard_moved_mirror, is_interference, is_unlogged_successor, is_unsent_successor, key_flag, quoted,
 };
 use highwater_sqlite::engine::Layout;
 use leaving::Left;
@@ -85,6 +85,13 @@ impl Directory {
     pub fn remove_empty_folders_above(&self, file: &Path) {
         let mut folders = file.ancestors().skip(1).take_while(|folder| *folder != self.root);
         drop(folders.try_for_each(std::fs::remove_dir));
+    }
+
+    /// Notes this run's start beside `file`, whose record may be new or may have come from a backup.
+    fn record_own_start(&self, file: &Path) {
+        if let Some(line) = self.ownership.starts.get().and_then(|starts| starts.own_line()) {
+            DirectoryRecord::set_last_start(file, Some(line));
+        }
     }
 
     pub fn name(&self, file: &Path) -> Result<Named> {
@@ -168,6 +175,8 @@ pub(crate) struct Registry {
     pub rotations: Rotations,
     /// Why the directory as a whole is not protected.
     pub whole_condition: Mutex<Option<Condition>>,
+    /// The streams that the start has listed. A start in an outage leaves it unset.
+    pub listed: OnceLock<BTreeSet<String>>,
     /// The stored paths that the start has not restored because of a new pattern, relative to the directory.
     pub unrestored: OnceLock<Vec<PathBuf>>,
 }
@@ -277,9 +286,7 @@ impl Launcher {
                     self.registry.rotations.note_move(old, &name.relative);
                 }
                 DirectoryRecord::store(&name.file, &directory.root, &directory.excluded, old_names);
-                if let Some(line) = directory.ownership.starts.get().and_then(|starts| starts.own_line()) {
-                    DirectoryRecord::set_last_start(&name.file, Some(line));
-                }
+                directory.record_own_start(&name.file);
                 if let Some(condition) = &*self.registry.whole_condition.locked() {
                     DirectoryRecord::set_condition(&name.file, Some(condition));
                 }
@@ -322,6 +329,14 @@ impl Host for Launcher {
             return Ok(None);
         }
         let name = directory.name(file)?;
+        // Before anything can fail, or the next start would take this run for another machine's.
+        directory.record_own_start(file);
+        // The program's backup can bring back a database, and its mirror, after an operator has deleted its stream.
+        let has_no_stream = self.registry.listed.get().is_some_and(|listed| !listed.contains(&name.relative));
+        if has_no_stream && !replaces_database && bound_url(file).is_some_and(|url| url == name.url) {
+            // The start of its capture reports a mirror that has stayed.
+            drop(discard_moved_mirror(file, Options { timeout: Duration::ZERO, ..self.options.clone() }));
+        }
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
         // A start in an outage leaves a replacement of the last run to this one.

@@ -265,6 +265,7 @@ impl DirectoryStart<'_> {
             self.claim(&stream, &record, &displaced)?;
             self.record_last_start(&on_disk, stream.own_line());
             self.record_losses(&losses, &mut record);
+            start.launcher.registry.listed.get_or_init(|| self.stored.clone());
         } else if let Some(line) = last_start
             && (has_unsent_member || on_disk.iter().any(|file| is_unsent_successor(file)))
         {

@@ -162,7 +162,8 @@ impl<'a> Plan<'a> {
                 continue;
             }
             eprintln!(
-                "  {name} was first stored later, and stays; `highwater db delete {}{}` deletes it",
+                "  {name} was first stored later, and stays. To delete it, run `highwater db delete {}{}`, and remove the \
+                 file and its -capture directory from the program's disk",
                 quoted(url),
                 key_flag(url)
             );

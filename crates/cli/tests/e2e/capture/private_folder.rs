@@ -7,7 +7,7 @@ use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{Running, insert};
 use crate::content::stock_write;
-use crate::fixture::{program, text, wait_for};
+use crate::fixture::{ProcessOutput, program, text, wait_for};
 use std::fs;
 use std::os::unix::process::CommandExt as _;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -327,4 +327,41 @@ fn backup_that_is_copied_over_a_named_file_stops_capture_with_advice() {
     // Either the file or the mirror is found replaced first.
     assert!(!gated.capture.ends(1, "The next start").contains("panicked"));
     assert_eq!(place.restored("URL"), "1,2");
+}
+
+/// Regression: the tenant's mirror in the backup stopped the program, and then refused every start.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn backup_can_bring_back_a_tenant_whose_stream_was_deleted() {
+    let place = Place::new(Kind::Folder);
+    for name in ["data/app.db", "data/tenant.db"] {
+        create(&place, name, 1);
+    }
+    place.run("protect URL data/ -- true").ok();
+    place.run("protect URL data/ -- tar cf backup.tar data").ok();
+    place.run("protect URL data/ -- rm data/tenant.db").ok();
+    place.run("db delete URL/tenant.db --yes").ok();
+    let gated = place.gated("URL data/");
+    ProcessOutput::of(program("tar").args(["xf", "backup.tar"]).current_dir(place.path("")), b"").ok();
+    stock_write(&place.path("data/tenant.db"), &insert(2));
+    confirm(&gated);
+    assert_eq!(place.restored("URL/tenant.db"), "1,2");
+    drop(gated);
+    assert!(!place.run("protect URL data/ -- true").fails(0, &["2 databases"]).contains("another machine"));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_says_what_to_remove_after_the_stream_of_a_tenant_was_deleted() {
+    let place = Place::new(Kind::Folder);
+    for name in ["data/app.db", "data/tenant.db"] {
+        create(&place, name, 1);
+    }
+    place.run("protect URL data/ -- true").ok();
+    place.run("db delete URL/tenant.db --yes").ok();
+    place.run("protect URL data/ -- true").fails(1, &["on purpose", "tenant.db-capture out of the directory"]);
+    for name in ["tenant.db", "tenant.db-capture"] {
+        fs::rename(place.path("data").join(name), place.path(name)).unwrap();
+    }
+    place.run("protect URL data/ -- true").fails(0, &["continued 1 database"]);
 }

@@ -99,8 +99,14 @@ pub(super) fn for_empty_stream(context: &Context, url: &str) -> String {
              the machine that wrote last. Only if that is gone, run {adopt} to {what}, which LACKS the later commits"
         );
     }
-    let elsewhere =
-        if context.root().is_some() { ". If another machine has run since, do that there instead" } else { "" };
+    let in_directory = |_| {
+        format!(
+            ". If another machine has run since, do that there instead. If you have deleted the database on purpose, move \
+             the file and {} out of the directory",
+            context.folder.display()
+        )
+    };
+    let elsewhere = context.root().map(in_directory).unwrap_or_default();
     format!(
         "There is no database at {url}, so check that URL and any mount. If they are right, run {adopt} to {what}, which \
          replaces nothing{elsewhere}"

@@ -158,7 +158,7 @@ fn a_second_move_of_a_closed_url_says_that_it_is_outdated() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn a_database_that_a_fenced_program_creates_is_set_aside() {
-    // An idle run asks for other starts after two seconds, which on a busy machine can be before the database exists.
+    // `protect` checks for a takeover after two seconds, so on a busy machine it can exit before the database exists.
     let place = wait_for("a run that has found the database", || {
         let place = two_databases("--files");
         let running = place.sidecar("URL one/");

@@ -70,7 +70,7 @@ pub use config::{Address, Catalog, Config, Contact, FilesConfig, GateConfig, IfE
 pub use error::Error;
 pub use log::{log_only_problems, log_to};
 pub use notices::explain_slow_start;
-pub use renames::still_vacated;
+pub use renames::{still_vacated, vacated_at};
 pub use run::{Ending, run};
 pub use starting::is_starting;
 pub use tree::Uncovered;

@@ -10,8 +10,9 @@
 use crate::config::DATABASES_MAX;
 use crate::error::{Error, Result};
 use crate::names::stream_url;
-use crate::ownership::Ownership;
-use highwater_base::Lock as _;
+use crate::ownership::{Ownership, record_at};
+use highwater_base::{Lock as _, Millis};
+use highwater_client::code::{Class, Coded as _};
 use highwater_parallel::Jobs;
 use highwater_sqlite::capture::{Capture, Departure, Options, StreamEnd, WriterRecord};
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +44,24 @@ pub fn still_vacated(
         }
     }
     Ok(renamed)
+}
+
+/// The names of the directory at `url` whose databases had been renamed away at `time`.
+/// # Errors
+/// The record or a stream is unavailable.
+pub fn vacated_at(url: &str, time: Millis, options: &Options) -> std::result::Result<BTreeSet<String>, Error> {
+    let record = record_at(url, options)?;
+    // The present entries too, because a wrong clock can mislead the search for the earlier ones.
+    let mut entries = Vec::from_iter(record.read()?.renamed);
+    entries.extend(record.renamed_at(time)?);
+    entries.retain(|(_, end)| end.recorded_ms <= time.0);
+    entries.sort_by(|(one, _), (other, _)| one.cmp(other));
+    entries.dedup();
+    let check = |(name, end): (String, StreamEnd)| match end.was_last_at(&stream_url(url, &name), time, options) {
+        Err(error) if error.class() == Class::Outage => Err(error),
+        was_last => Ok(was_last.unwrap_or(false).then_some(name)),
+    };
+    Ok(Jobs::new(THREADS_MAX, entries).try_map(check)?.into_iter().flatten().collect())
 }
 
 /// A database that is being captured.
@@ -118,7 +137,9 @@ pub(crate) struct Renames {
 
 impl Renames {
     pub fn note_recorded(&self, names: impl IntoIterator<Item = String>) {
-        self.state.locked().recorded = Some(names.into_iter().collect());
+        let mut state = self.state.locked();
+        // The start may bring such a name back without a commit, and only the record then shows since when.
+        state.has_reused_name |= !state.recorded.insert(names.into_iter().collect()).is_empty();
     }
 
     pub fn note_departure(&self, name: &str, departure: Departure) {

@@ -6,20 +6,19 @@ use anyhow::Result;
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_protect::ownership::record_at;
-use highwater_protect::{Error, still_vacated};
+use highwater_protect::{Error, still_vacated, vacated_at};
 use highwater_sqlite::capture::Options;
 use std::collections::BTreeSet;
 
-/// Those that were renamed by the time `at`, or else by now.
+/// Those that were vacant at the time `at`, or else now.
 pub(super) fn old_names(url: &str, at: Option<Millis>, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
     let options = Options { nodes: nodes.cloned(), ..Options::default() };
-    let read = || -> Result<_, Error> {
-        let mut renamed = record_at(url, &options)?.read()?.renamed;
-        renamed.retain(|_, end| at.is_none_or(|at| end.recorded_ms <= at.0));
-        still_vacated(url, &renamed, |_| true, &options)
+    let vacated_now = || -> Result<_, Error> {
+        let renamed = record_at(url, &options)?.read()?.renamed;
+        Ok(still_vacated(url, &renamed, |_| true, &options)?.into_keys().collect())
     };
-    match read() {
-        Ok(renamed) => Ok(renamed.into_keys().collect()),
+    match at.map_or_else(vacated_now, |time| vacated_at(url, time, &options)) {
+        Ok(names) => Ok(names),
         Err(error) if error.is_outage() => Err(failure(error)),
         // A key may allow only the databases' own streams. Nothing is left out then.
         Err(_) => Ok(BTreeSet::new()),

@@ -11,7 +11,7 @@ use crate::tree::{Tree, Uncovered, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
     Departure, Options, StreamEnd, UnusedFolder, delete_outdated, delete_outdated_copy, has_only_outdated_mirror,
-    is_copied_successor, is_unlogged_successor, key_flag, quoted, record_reused_name,
+    is_copied_successor, is_unlogged_successor, key_flag, quoted, record_reused_name, set_aside_after_rollback,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -64,7 +64,7 @@ fn vacate(file: &Path, end: StreamEnd, directory: &Directory, options: &Options)
         UnusedFolder::remove_beside(file);
         directory.remove_empty_folders_above(file);
     }
-    is_deleted
+    is_deleted || set_aside_after_rollback(file, end, options.clone()).unwrap_or(false)
 }
 
 /// Whether a run has seen this database leave another name, or take that of another database.

@@ -55,6 +55,7 @@ pub(super) fn run(
     let has_work = plan.has_changes() || (may_be_unsent && (yes || stdin().is_terminal()));
     plan.print(has_work);
     let created_later = plan.later_names();
+    let renamed = Vec::from_iter(plan.vacated.iter().map(|it| it.member.name.clone()));
     let Outcome { databases, changed_paths, undo_at } = if has_work {
         if !yes {
             subject.confirm("roll it back")?;
@@ -71,7 +72,7 @@ pub(super) fn run(
     };
     if json {
         return output::json(
-            &json!({ "databases": databases, "created_later": created_later, "changed_paths": changed_paths, "undo_at": times::show(undo_at) }),
+            &json!({ "databases": databases, "created_later": created_later, "renamed": renamed, "changed_paths": changed_paths, "undo_at": times::show(undo_at) }),
         );
     }
     if let Some(count) = changed_paths {
@@ -211,6 +212,11 @@ fn apply(
         let name = &step.member.name;
         let applied = mark.require_own().and_then(|()| step.apply(plan.is_protected, is_quiet));
         outcome.databases.push(applied.with_context(|| format!("the rollback stopped at {name}"))?);
+    }
+    // Last, so that the databases which have its rows of that time are back by then.
+    for vacating in &plan.vacated {
+        let applied = mark.require_own().and_then(|()| vacating.apply(&plan.subject.url, plan.nodes));
+        applied.with_context(|| format!("the rollback stopped at {}", vacating.member.name))?;
     }
     let changed = takeover.map(|it| it.roll_back(at_ms, &created_later)).transpose().map_err(failure);
     outcome.changed_paths = changed.context(AT_FILES)?.map(|count| count + returned);

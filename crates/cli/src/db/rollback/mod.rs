@@ -4,6 +4,7 @@ mod directory;
 mod files;
 mod plan;
 mod record;
+mod vacating;
 
 pub(super) use directory::finish;
 

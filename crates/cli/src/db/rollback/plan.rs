@@ -1,6 +1,7 @@
 //! What a directory's rollback has read before it changes anything.
 
 use super::files::Files;
+use super::vacating::Vacating;
 use super::{explain_jobs, explain_window, progress};
 use crate::db::described::Described;
 use crate::db::failure::failure;
@@ -41,6 +42,7 @@ pub(super) struct Plan<'a> {
     pub at: Millis,
     pub nodes: Option<&'a Nodes>,
     pub steps: Vec<Step<'a>>,
+    pub vacated: Vec<Vacating<'a>>,
     /// Without a catalog they stay, because a deletion could not be undone.
     created_later: Vec<&'a Member>,
     /// Those among them stay in any case.
@@ -62,6 +64,7 @@ impl<'a> Plan<'a> {
             at,
             nodes,
             steps: Vec::new(),
+            vacated: Vec::new(),
             created_later: Vec::new(),
             lost_history,
             files,
@@ -71,7 +74,18 @@ impl<'a> Plan<'a> {
         let old_names_now = old_names(&subject.url, None, nodes)?;
         let old_names = old_names(&subject.url, Some(at), nodes)?;
         let mut progress = progress();
-        for member in subject.members.iter().filter(|member| !old_names.contains(&member.name)) {
+        for member in &subject.members {
+            let was_renamed = old_names_now.contains(&member.name);
+            if old_names.contains(&member.name) {
+                if was_renamed {
+                    continue;
+                }
+                // A catalog says by itself which databases existed.
+                if plan.files.is_none() && is_protected {
+                    plan.vacated.push(Vacating::prepare(member, scratch, nodes)?);
+                    continue;
+                }
+            }
             if plan.files.as_ref().is_some_and(|files| files.past.is_deleted(&member.name)) {
                 continue;
             }
@@ -85,7 +99,6 @@ impl<'a> Plan<'a> {
                 Rollback::prepare(disk(), &member.url, mode, folder.path(), client, nodes.cloned(), &mut progress)
                     .map_err(exit::of)
                     .with_context(|| format!("{} cannot go back to that time, so nothing was changed", member.name))?;
-            let was_renamed = old_names_now.contains(&member.name);
             plan.steps.push(Step { member, rollback, was_renamed, _folder: folder });
         }
         if plan.steps.is_empty() && plan.files.is_none() {
@@ -110,7 +123,9 @@ impl<'a> Plan<'a> {
 
     /// Whether the stored directory differs from that of the time.
     pub fn has_changes(&self) -> bool {
-        self.steps.iter().any(|step| !step.rollback.is_current || step.was_renamed) || self.count_file_changes() > 0
+        self.steps.iter().any(|step| !step.rollback.is_current || step.was_renamed)
+            || !self.vacated.is_empty()
+            || self.count_file_changes() > 0
     }
 
     /// The last commit of each database that does not have the contents of the time.
@@ -144,6 +159,9 @@ impl<'a> Plan<'a> {
                 }
                 explain_jobs(rollback);
             }
+        }
+        for Vacating { member, .. } in &self.vacated {
+            eprintln!("  {} had been renamed at that time, and is left out again. Its history stays", member.name);
         }
         if let Some(files) = &self.files {
             files.warn_if_incomplete();
@@ -185,6 +203,7 @@ impl<'a> Plan<'a> {
         let starts = DirectoryStream::new(&self.subject.url, &options(self.nodes)).map_err(exit::of)?;
         starts.claim().map_err(exit::of)?;
         self.steps.iter_mut().try_for_each(|step| step.rollback.fence()).map_err(exit::of)?;
+        self.vacated.iter().try_for_each(Vacating::fence)?;
         Ok(Some(starts))
     }
 
@@ -192,11 +211,13 @@ impl<'a> Plan<'a> {
     pub fn await_undo_time(&self, described: &Described, last_file_ms: Option<u64>) -> Result<Option<Millis>> {
         let mut written = Vec::from_iter(last_file_ms);
         let mut rolled_back = Vec::new();
+        // The fence of an interrupted run would have brought every name back.
+        let may_continue = !self.steps.iter().any(|step| step.was_renamed);
         for Step { member, rollback, .. } in &self.steps {
-            let times = if rollback.was_applied()? { &mut rolled_back } else { &mut written };
+            let times = if may_continue && rollback.was_applied()? { &mut rolled_back } else { &mut written };
             times.extend(self.last_commit_ms(described, member)?);
         }
-        for member in &self.created_later {
+        for member in self.created_later.iter().copied().chain(self.vacated.iter().map(|it| it.member)) {
             written.extend(self.last_commit_ms(described, member)?);
         }
         let now_ms = SystemClock::new().wall().0;

@@ -65,3 +65,5 @@ mod unsent_renames;
 mod unsent_rotations;
 #[cfg(target_os = "linux")]
 mod vacated;
+#[cfg(target_os = "linux")]
+mod vacated_earlier;

@@ -6,13 +6,14 @@ use super::platform::os::Identity;
 use super::run::handle::Capture;
 use super::run::succession;
 use super::setup::{Predecessor, Setup};
-use super::start::rebuild;
 use super::start::reconcile::{self, Plan};
+use super::start::{install, rebuild};
 use super::stream_end::StreamEnd;
 use super::{advice, mirror, recovery};
 use crate::formats::meta::Meta;
 use crate::local::engine::open::open_meta;
 use crate::sys::guard::lock;
+use highwater_client::code::Code;
 use std::path::{Path, PathBuf};
 
 /// A database whose capture has ended, because its file has left its name.
@@ -105,6 +106,31 @@ pub fn delete_outdated_copy(file: &Path, end: StreamEnd, options: Options) -> Re
         ));
     }
     Ok(is_closed)
+}
+
+/// Moves `file` to `lost/` if a rollback has taken its database away at `end`. Returns `false` otherwise, or if it is in use.
+/// # Errors
+/// The file or its mirror cannot be moved.
+pub fn set_aside_after_rollback(file: &Path, end: StreamEnd, options: Options) -> Result<bool, CaptureError> {
+    if !end.by_rollback || options.adopt {
+        return Ok(false);
+    }
+    let context = Context::new(file, options);
+    let _lock = context.lock()?;
+    let meta = mirror::recover(&context)?;
+    // A plan to replace the file has recovered it already.
+    if let Plan::Continue(image, _) = reconcile::plan_offline(&context, &meta)?
+        && (image.source.database.has_writer() || !recovery::recover(&context, &image.source)?)
+    {
+        return Ok(false);
+    }
+    let kept = install::keep_source(&context, &meta, Code::Fenced, file)?;
+    rebuild::retire(&context, false)?.delete_if_sent(&context);
+    context.notice(format!(
+        "a rollback has gone back to a time without it, so it is kept in {} with its unsent changes",
+        kept.display()
+    ));
+    Ok(true)
 }
 
 /// Whether `file` is missing, and its mirror has nothing beyond `end`, at which the database has left that name.

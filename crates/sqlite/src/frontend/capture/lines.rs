@@ -45,22 +45,41 @@ impl LineStream {
     }
 
     pub fn last<T: DeserializeOwned>(&self) -> Result<Option<T>> {
-        self.find()?.map_or(Ok(None), |found| self.last_before(&found.head))
+        self.find()?.map_or(Ok(None), |found| self.last_before(&found.head, found.head.next))
     }
 
-    fn last_before<T: DeserializeOwned>(&self, head: &Head) -> Result<Option<T>> {
+    /// The last line for which `is_early` holds, if it holds for all lines before that and for none after. A stream with
+    /// a million lines takes about 30 reads.
+    pub fn last_where<T: DeserializeOwned>(&self, is_early: impl Fn(&T) -> bool) -> Result<Option<T>> {
+        let Some(StreamInfo { head, .. }) = self.find()? else { return Ok(None) };
+        // The offsets that are left to try. The stream's end comes first, because most often no line is later.
+        let (mut ends, mut end) = (head.retained.0..head.next.0 + 1, head.next.0);
+        let mut found = None;
+        while !ends.is_empty() {
+            match self.last_before(&head, Offset(end))? {
+                Some(line) if !is_early(&line) => ends.end = end,
+                line => {
+                    found = line.or(found);
+                    ends.start = end + 1;
+                }
+            }
+            end = ends.start.midpoint(ends.end);
+        }
+        Ok(found)
+    }
+
+    fn last_before<T: DeserializeOwned>(&self, head: &Head, end: Offset) -> Result<Option<T>> {
         // Each append is one line.
-        let last_line = self.remote.stream.backend().and_then(|bucket| bucket.append_ending_at(head.next));
-        for tail_bytes in last_line.map(|start| head.next.since(start)).into_iter().chain(TAIL_BYTES) {
-            let from = Offset(head.next.0.saturating_sub(tail_bytes)).max(head.retained);
+        let last_line = self.remote.stream.backend().and_then(|bucket| bucket.append_ending_at(end));
+        for tail_bytes in last_line.map(|start| end.since(start)).into_iter().chain(TAIL_BYTES) {
+            let from = Offset(end.0.saturating_sub(tail_bytes)).max(head.retained);
             let mut tail = Vec::new();
             let (mut at, mut has_gap) = (from, false);
-            while at < head.next {
-                let read =
-                    self.remote.read_unless_corrupt(at, head.next.since(at), head.incarnation, CORRUPT_REPORTS)?;
+            while at < end {
+                let read = self.remote.read_unless_corrupt(at, end.since(at), head.incarnation, CORRUPT_REPORTS)?;
                 // Damage here must not keep an intact database from starting. The next line replaces what was lost.
                 let Some(read) = read else {
-                    at = Offset(Gap::find(&self.remote, head, at.0, head.next.since(at))?.end);
+                    at = Offset(Gap::find(&self.remote, head, at.0, end.since(at))?.end);
                     tail.clear();
                     has_gap = true;
                     continue;
@@ -70,6 +89,11 @@ impl LineStream {
                 }
                 tail.extend_from_slice(&read.body);
                 at = read.next;
+            }
+            if end < head.next {
+                // A read can pass `end`, and the middle of a line can be valid JSON.
+                tail.truncate(tail.len().saturating_sub(at.since(end) as usize));
+                tail.truncate(tail.iter().rposition(|byte| *byte == b'\n').unwrap_or(0));
             }
             // The end of a line that was cut is not valid JSON.
             let last = tail.rsplit(|byte| *byte == b'\n').find_map(|line| serde_json::from_slice(line).ok());
@@ -97,7 +121,8 @@ impl LineStream {
         let mut value = T::default();
         for _ in 0..UPDATES_MAX {
             let head = self.find()?.map(|found| found.head);
-            let before: T = head.as_ref().map_or(Ok(None), |head| self.last_before(head))?.unwrap_or_default();
+            let before: T =
+                head.as_ref().map_or(Ok(None), |head| self.last_before(head, head.next))?.unwrap_or_default();
             value = before.clone();
             edit(&mut value);
             if value == before {

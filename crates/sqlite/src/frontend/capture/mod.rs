@@ -53,7 +53,7 @@ pub use decide::{evidence, hold, locks, machine};
 pub use departure::{
     Departure, abandon_successor, delete_outdated, delete_outdated_copy, discard_moved_mirror,
     has_only_outdated_mirror, is_copied_successor, is_only_downloaded, is_unlogged_successor, is_unsent_successor,
-    record_reused_name, was_killed_in_place,
+    record_reused_name, set_aside_after_rollback, was_killed_in_place,
 };
 pub use directory::{DirectoryStream, StartLine};
 pub use entries::is_captures_name;

@@ -5,6 +5,8 @@ use super::access::DirectoryAccess;
 use super::context::{CaptureError, Options};
 use super::lines::LineStream;
 use super::stream_end::StreamEnd;
+use crate::local::engine::wall;
+use highwater_base::Millis;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -29,7 +31,10 @@ pub struct WriterRecord {
     /// path still has this end.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub renamed: BTreeMap<String, StreamEnd>,
-    /// The same for the paths that databases have left most recently in any other way. A start restores these.
+    /// When `renamed` was last changed, in Unix milliseconds. It leads to the line that was the last at some time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    renamed_ms: Option<u64>,
+    /// The same as `renamed` for the paths that databases have left most recently in any other way. A start restores these.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub deleted: BTreeMap<String, StreamEnd>,
     /// A new machine asks the run with these pending files to stop (`docs/formats/capture.md`).
@@ -120,6 +125,14 @@ impl WriterStream {
         Ok(self.0.last()?.unwrap_or_default())
     }
 
+    /// The entries that [`WriterRecord::renamed`] had at this time. One leaves the record when its name is used again.
+    /// # Errors
+    /// The record could not be read.
+    pub fn renamed_at(&self, time: Millis) -> Result<BTreeMap<String, StreamEnd>, CaptureError> {
+        let is_early = |record: &WriterRecord| record.renamed_ms.is_none_or(|changed_ms| changed_ms <= time.0);
+        Ok(self.0.last_where(is_early)?.unwrap_or_default().renamed)
+    }
+
     /// Whether a record was written, and has not been deleted.
     /// # Errors
     /// The stream could not be read.
@@ -144,8 +157,14 @@ impl WriterStream {
     /// Changes the record, and returns it. If another process changes it meanwhile, `edit` runs again.
     /// # Errors
     /// The record could not be read, or may not have been stored.
-    pub fn update(&self, edit: impl FnMut(&mut WriterRecord)) -> Result<WriterRecord, CaptureError> {
-        self.0.update(edit)
+    pub fn update(&self, mut edit: impl FnMut(&mut WriterRecord)) -> Result<WriterRecord, CaptureError> {
+        self.0.update(|record: &mut WriterRecord| {
+            let renamed = record.renamed.clone();
+            edit(record);
+            if record.renamed != renamed {
+                record.renamed_ms = Some(wall().0);
+            }
+        })
     }
 
     /// Makes the loss of the last change show as damage.
@@ -236,6 +255,14 @@ mod tests {
         let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-handover.json"));
         let record: WriterRecord = serde_json::from_str(golden).unwrap();
         assert_eq!(record.handover, Some((7, 12)));
+        assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
+    }
+
+    #[test]
+    fn record_with_a_name_that_a_rollback_has_vacated_is_read_and_written_unchanged() {
+        let golden = include_str!(concat!(env!("CARGO_MANIFEST_DIR"), "/golden/writer-1-vacated.json"));
+        let record: WriterRecord = serde_json::from_str(golden).unwrap();
+        assert!(record.renamed["import.db"].by_rollback && record.renamed_ms == Some(2_000));
         assert_eq!(serde_json::to_string(&record).unwrap(), golden.trim_end());
     }
 

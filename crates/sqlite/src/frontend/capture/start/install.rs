@@ -21,7 +21,7 @@ use crate::remote::handover;
 use highwater_client::code::Code;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use std::{fs, io};
 
@@ -253,23 +253,33 @@ fn overwrite(context: &Context, meta: &Meta, old: &LockFile, keep: Option<Reason
     Ok(State::following(context, Identity::at(&context.source.database)).save(context)?)
 }
 
+/// Moves the source, or its copy `old`, into `lost/`, and returns its path there.
+pub(in crate::frontend::capture) fn keep_source(
+    context: &Context,
+    meta: &Meta,
+    reason: Code,
+    old: &Path,
+) -> io::Result<PathBuf> {
+    let acknowledged = meta.acknowledged_lsn;
+    // Sorts after a mirror that was set aside at the same commit, which has less.
+    let path = context.mirror.lost().join(format!("{acknowledged:020}-source-{}.db", wall().0));
+    // Whatever the file has beyond the stream counts as one commit.
+    let record = SetAside { path, reason: reason.to_string(), acknowledged, commit: acknowledged + 1 };
+    handover::keep(&*context.disk, &context.mirror, old, &record).map(|()| record.path)
+}
+
 /// Sets `old` aside or removes it. The source's journals go too, because SQLite would apply them to the new file.
 fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>, old: &Path) -> io::Result<()> {
     let Context { disk, source: layout, .. } = context;
-    // Sorts after a mirror that was set aside at the same commit, which has less.
-    let path = context.mirror.lost().join(format!("{:020}-source-{}.db", meta.acknowledged_lsn, wall().0));
     if is_hot(&**disk, &layout.sidecar("-wal"))? {
         set_wal_aside(context)?;
     }
     if let Some((code, text)) = keep.map(Reason::code_and_text) {
-        // Whatever the file has beyond the stream counts as one commit.
-        let acknowledged = meta.acknowledged_lsn;
-        let record = SetAside { path, reason: code.to_string(), acknowledged, commit: acknowledged + 1 };
-        handover::keep(&**disk, &context.mirror, old, &record)?;
+        let kept = keep_source(context, meta, code, old)?;
         context.notice(format!(
             "{code}: {text}, so it is kept in {}, and the stream's database is used. To replace that with the kept \
              file, stop capture, copy it back, delete any -wal or -journal beside it and run {}",
-            record.path.display(),
+            kept.display(),
             advice::adopt(context, &meta.binding.url)
         ));
     }

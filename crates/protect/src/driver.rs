@@ -2,7 +2,7 @@
 
 use crate::config::DATABASES_MAX;
 use crate::error::{Error, Result};
-use crate::machine::{Decision, Input, Machine, Origin, Output};
+use crate::machine::{Decision, Input, Machine, Member, Origin, Output};
 use crate::tree::Tree;
 use crate::tree::files::Files;
 use highwater_client::code::{Code, Coded as _};
@@ -40,6 +40,10 @@ pub(crate) trait Host {
     }
     /// Completes that end, unless it is still sending. Returns whether it is complete.
     fn conclude(&mut self, member: &Self::Handle) -> bool;
+    /// Whether its stream has a state of its file.
+    fn is_stored(&self, member: &Self::Handle) -> bool;
+    /// Whether the file of this removed member may be under another name.
+    fn may_have_moved(&self, member: &Self::Handle) -> bool;
     /// Whether even an empty file under the name of this removed member continues its stream.
     fn has_freed_name(&self, _member: &Self::Handle) -> bool {
         false
@@ -145,9 +149,15 @@ impl<F: Files, H: Host> Driver<F, H> {
                 } else {
                     tree.renamed.remove(&member.file);
                 }
-                is_removed.then_some(if is_renamed { Input::Renamed(member.file) } else { Input::Removed(member.file) })
+                is_removed.then(|| match member.file {
+                    file if is_renamed => Input::Renamed(file),
+                    file if host.may_have_moved(&member.handle) => Input::Moved(file),
+                    file => Input::Removed(file),
+                })
             }
-            (Output::Conclude(member), _) => host.conclude(&member.handle).then_some(Input::Concluded(member.id)),
+            (Output::Conclude(Member { id, handle, .. }), _) => {
+                host.conclude(&handle).then(|| Input::Concluded { id, is_stored: host.is_stored(&handle) })
+            }
             (Output::AwaitFolders(files), _) => {
                 host.await_folders(&files);
                 None

@@ -40,6 +40,7 @@ mod error;
 pub mod files;
 mod finishing;
 mod gate;
+mod generations;
 pub mod inventory;
 mod leftovers;
 mod links;

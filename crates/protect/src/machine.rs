@@ -11,6 +11,7 @@
 
 use crate::config::DATABASES_MAX;
 use crate::error::Error;
+use crate::generations::Generations;
 use highwater_base::planted::{Bug, active};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -65,6 +66,8 @@ pub(crate) struct Changes {
 pub(crate) struct Round {
     /// How many databases the program had created or renamed when the round chose its members.
     created: u64,
+    /// How many members had joined when it first chose them. Those had every commit that precedes its responses.
+    joined: u64,
 }
 
 /// Why the directory is examined.
@@ -74,6 +77,7 @@ pub(crate) enum Purpose {
     Round,
     /// A round has waited in vain for this member.
     Retry {
+        round: Round,
         id: u64,
         file: PathBuf,
     },
@@ -93,12 +97,17 @@ pub(crate) enum Input<H> {
     Examined(Purpose, Changes),
     Settled(Purpose),
     Removed(PathBuf),
+    /// The same for a database that may be under another name.
+    Moved(PathBuf),
     /// The same for a database that is captured under a new name, which may have joined long before.
     Renamed(PathBuf),
     /// Its database has left its name while it was open, and has had no commit since. It is removed once it is closed.
     Lingers(PathBuf),
-    /// The end of the member with this ID is complete.
-    Concluded(u64),
+    /// The end of the member with this ID is complete. `is_stored` says that its stream has a state of its file.
+    Concluded {
+        id: u64,
+        is_stored: bool,
+    },
     /// A new database cannot join before the directory is examined again.
     Vanished,
     /// A new database cannot join until its disk has more space. Each examination finds it again.
@@ -124,7 +133,7 @@ pub(crate) enum Output<H> {
         rechecks: bool,
     },
     Wake(Member<H>),
-    /// Results in `Removed` or `Renamed` if its file is gone and closed, or in `Lingers`.
+    /// Results in `Removed`, `Moved` or `Renamed` if its file is gone and closed, or in `Lingers`.
     RemoveIfDeleted(Member<H>),
     /// Results in `Concluded` if this member that has left has nothing more to send.
     Conclude(Member<H>),
@@ -173,6 +182,7 @@ pub(crate) struct Machine<H> {
     /// The members that have left and are not concluded, the oldest first.
     left: Vec<Member<H>>,
     joined: u64,
+    generations: Generations,
     /// How many databases the program has created or renamed, and how many of them a response has confirmed.
     created: u64,
     confirmed: u64,
@@ -199,6 +209,7 @@ impl<H: Clone> Machine<H> {
             lingering: BTreeSet::new(),
             left: Vec::new(),
             joined: 0,
+            generations: Generations::default(),
             created: 0,
             confirmed: 0,
             must_examine_again: false,
@@ -261,7 +272,9 @@ impl<H: Clone> Machine<H> {
             Input::Responses | Input::Replicated(..) | Input::Owned(..) if !self.is_open() => decide(Decision::Reset),
             Input::Responses => self.examine(now_ms, Purpose::Round),
             Input::Replicated(_, Some(Member { has_left: true, .. })) => decide(Decision::Reset),
-            Input::Replicated(_, Some(Member { id, file, .. })) => self.examine(now_ms, Purpose::Retry { id, file }),
+            Input::Replicated(round, Some(Member { id, file, .. })) => {
+                self.examine(now_ms, Purpose::Retry { round, id, file })
+            }
             // A rename is recorded with the final end of its old stream, which only its conclusion notes.
             Input::Replicated(round, None) => self.conclude().chain(decide(self.after_replication(round))).collect(),
             Input::Owned(_, false) => decide(Decision::Reset),
@@ -273,16 +286,23 @@ impl<H: Clone> Machine<H> {
             Input::Examined(purpose, changes) => self.apply(purpose, changes),
             Input::Settled(purpose) => self.settle(now_ms, purpose),
             Input::Removed(file) => self.remove(&file),
+            Input::Moved(file) => {
+                self.generations.note_move();
+                self.remove(&file)
+            }
             Input::Renamed(file) => {
                 self.created += 1;
+                self.generations.note_move();
                 self.remove(&file)
             }
             Input::Lingers(file) => {
                 self.lingering.insert(file);
                 Vec::new()
             }
-            Input::Concluded(id) => {
-                self.left.retain(|member| member.id != id);
+            Input::Concluded { id, is_stored } => {
+                for member in self.left.extract_if(.., |member| member.id == id).filter(|_| is_stored) {
+                    self.generations.note_stored(member.file, id);
+                }
                 Vec::new()
             }
             Input::Vanished => {
@@ -329,7 +349,7 @@ impl<H: Clone> Machine<H> {
     fn apply(&mut self, purpose: Purpose, changes: Changes) -> Vec<Output<H>> {
         self.postponed.clear();
         self.must_examine_again |= changes.is_provisional;
-        let mut outputs = Vec::from_iter(self.conclude());
+        let mut outputs = Vec::new();
         for file in changes.touched {
             outputs.extend(self.wake(file));
         }
@@ -352,6 +372,8 @@ impl<H: Clone> Machine<H> {
             outputs.push(Output::AwaitFolders(changes.created.clone()));
         }
         outputs.extend(changes.created.into_iter().map(Output::Start));
+        // After the starts, because a successor may take over what the end would remove.
+        outputs.extend(self.conclude());
         outputs.push(Output::Settle(purpose));
         outputs
     }
@@ -367,21 +389,28 @@ impl<H: Clone> Machine<H> {
             self.must_examine_again = false;
             return self.examine(now_ms, purpose);
         }
+        if self.postponed.is_empty() {
+            self.generations.settle(self.joined, |file| self.members.contains_key(file));
+        }
         match purpose {
             Purpose::Tick => self.tick(now_ms),
-            Purpose::Retry { id, file } if self.is_member(id, &file) => decide(Decision::Reset),
+            Purpose::Retry { id, file, .. } if self.is_member(id, &file) => decide(Decision::Reset),
             Purpose::Round | Purpose::Retry { .. } if !self.postponed.is_empty() => decide(Decision::AwaitSpace),
             // Of a database that the program has deleted meanwhile, only the commits that were logged are awaited.
-            Purpose::Round | Purpose::Retry { .. } => {
-                let awaited = self.left.iter().chain(self.awake()).cloned().collect();
-                decide(Decision::AwaitReplication(Round { created: self.created }, awaited))
-            }
+            Purpose::Round => self.await_replication(self.joined),
+            Purpose::Retry { round, .. } => self.await_replication(round.joined),
             Purpose::Close => {
                 self.has_ended = true;
                 // No stream has the commits of a database that has never joined.
                 self.postponed.pop_first().map_or_else(Vec::new, |(_, error)| self.stop_program(error))
             }
         }
+    }
+
+    fn await_replication(&self, joined: u64) -> Vec<Output<H>> {
+        let is_needed = |member: &&Member<H>| !self.generations.has_stored_since(&member.file, joined);
+        let awaited = self.left.iter().chain(self.awake()).filter(is_needed).cloned().collect();
+        decide(Decision::AwaitReplication(Round { created: self.created, joined }, awaited))
     }
 
     /// A machine that has taken the directory over cannot have claimed a new database, and would run without it.

@@ -415,6 +415,14 @@ impl Host for Launcher {
         self.conclude_within(database, Duration::ZERO)
     }
 
+    fn is_stored(&self, database: &Arc<Database>) -> bool {
+        database.capture.is_file_replicated()
+    }
+
+    fn may_have_moved(&self, database: &Arc<Database>) -> bool {
+        database.capture.may_have_moved()
+    }
+
     fn has_freed_name(&self, database: &Arc<Database>) -> bool {
         // A catalog records the deletion, and the empty file as a file.
         database.capture.has_freed_name() && self.registry.files.get().is_none()

@@ -5,6 +5,7 @@
 
 mod capture;
 mod disk;
+mod generations;
 mod program;
 mod world;
 

@@ -136,6 +136,14 @@ impl Host for SimulatedHost {
         has_ended
     }
 
+    fn is_stored(&self, capture: &Handle) -> bool {
+        capture.borrow().progress().acknowledged_lsn > 0
+    }
+
+    fn may_have_moved(&self, capture: &Handle) -> bool {
+        capture.borrow().inode.is_none_or(|inode| self.disk.borrow().path_of(inode).is_some())
+    }
+
     fn has_nothing_pending(&self, capture: &Handle) -> bool {
         capture.borrow().is_settled(&self.disk.borrow())
     }

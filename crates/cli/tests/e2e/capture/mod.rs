@@ -51,6 +51,8 @@ mod private_folder;
 mod programs;
 mod protect;
 mod rebuilds;
+#[cfg(target_os = "linux")]
+mod repeated_replacements;
 mod replacements;
 mod running;
 mod site;

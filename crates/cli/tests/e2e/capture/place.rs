@@ -36,6 +36,8 @@ pub struct Link {
     pub holds_uploads: AtomicBool,
     /// Each connection sends a megabyte a second.
     pub is_slow: AtomicBool,
+    /// Every request takes this much longer.
+    pub delay_ms: AtomicU64,
     /// Each write to the stream of `app.db` loses its connection.
     pub refuses_commits: AtomicBool,
     /// How many of those writes have passed.
@@ -59,6 +61,7 @@ impl Link {
         let link = self.clone();
         let request = move |sent: &mut usize, bytes: &mut [u8]| {
             *sent += bytes.len();
+            std::thread::sleep(Duration::from_millis(link.delay_ms.load(SeqCst)));
             if link.is_slow.load(SeqCst) {
                 std::thread::sleep(Duration::from_micros(bytes.len() as u64));
             }

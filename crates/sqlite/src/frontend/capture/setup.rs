@@ -60,6 +60,9 @@ pub struct Setup {
     pub new_directories: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The last database under each name that was deleted or replaced during this run.
     pub(super) predecessors: Arc<Mutex<BTreeMap<PathBuf, Predecessor>>>,
+    /// The commit of each name's mirror that was downloaded for a replacement, found to have no other writer, and not
+    /// opened since.
+    pub(super) unused_downloads: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
     /// The captures whose databases have left their names, until they are concluded.
     pub(super) ends: Arc<Mutex<Vec<Arc<End>>>>,
 }

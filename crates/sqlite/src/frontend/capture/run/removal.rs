@@ -26,6 +26,12 @@ impl Capture {
         self.is_closed() && self.is_missing()
     }
 
+    /// Whether its file may be under another name by now.
+    #[must_use]
+    pub fn may_have_moved(&self) -> bool {
+        self.shared.source().is_none_or(|source| self.has_moved() && !source.database.is_deleted())
+    }
+
     /// Whether its name holds another file now, or none.
     #[must_use]
     pub fn has_left(&self) -> bool {

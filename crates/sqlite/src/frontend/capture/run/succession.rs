@@ -43,8 +43,8 @@ pub(crate) fn take_folder(context: &Context) -> bool {
 }
 
 /// Waits until the earlier captures of this name have sent their last commits, and takes their mirror away. An append
-/// of theirs that followed the download would look like another machine's.
-pub(crate) fn await_ends(context: &Context, source: &Source) -> Result<()> {
+/// of theirs that followed the download would look like another machine's. An unused download becomes `own` instead.
+pub(crate) fn await_ends(context: &Context, source: &Source, own: &mut OwnMirror) -> Result<()> {
     let ends = lock(&context.awaited_ends).clone();
     if ends.is_empty() {
         return Ok(());
@@ -67,11 +67,18 @@ pub(crate) fn await_ends(context: &Context, source: &Source) -> Result<()> {
             "is not replicated, because the database that it replaces has unsent commits; the next start sends both";
         return Err(context.error(Code::Unreachable, text));
     }
-    if ends.iter().all(|end| end.outcome.is(Remains::Unused)) {
-        folder::remove_unused_mirror(context);
-    }
-    if context.mirror.folder.exists() {
-        discard_mirror(context)?;
+    // A program may replace its database again and again before a download ends, so each file must not begin a new one.
+    if let Some(lsn) = unused_download(context)
+        && context.has_mirror()?
+    {
+        *own = OwnMirror::Made { lsn };
+    } else {
+        if ends.iter().all(|end| end.outcome.is(Remains::Unused)) {
+            folder::remove_unused_mirror(context);
+        }
+        if context.mirror.folder.exists() {
+            discard_mirror(context)?;
+        }
     }
     for end in lock(&context.awaited_ends).drain(..) {
         end.outcome.set(Remains::Cleared);
@@ -81,6 +88,7 @@ pub(crate) fn await_ends(context: &Context, source: &Source) -> Result<()> {
 
 /// Clears a capture folder that was left behind, or was copied or moved here with its database.
 pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
+    set_unused_download(context, None);
     if context.has_mirror()? {
         rebuild::retire(context, false)?.delete_if_sent(context);
     }
@@ -128,8 +136,35 @@ pub(crate) fn resume(context: &Context) {
     }
 }
 
+fn unused_download(context: &Context) -> Option<u64> {
+    lock(&context.setup.as_ref()?.unused_downloads).get(context.member_path()).copied()
+}
+
+fn set_unused_download(context: &Context, lsn: Option<u64>) {
+    if let Some(setup) = &context.setup {
+        let mut downloads = lock(&setup.unused_downloads);
+        downloads.remove(context.member_path());
+        downloads.extend(lsn.map(|lsn| (context.member_path().to_owned(), lsn)));
+    }
+}
+
 /// Makes a mirror of what the predecessor has left in the stream, if that is a whole commit. `own` records it.
 pub(crate) fn download(context: &mut Context, url: &str, predecessor: &Predecessor, own: &mut OwnMirror) -> Result<()> {
+    if unused_download(context).is_none_or(|lsn| *own != OwnMirror::Made { lsn }) {
+        set_unused_download(context, None);
+        fetch_and_check(context, url, predecessor, own)?;
+    }
+    if let OwnMirror::Made { lsn } = *own {
+        set_unused_download(context, Some(lsn));
+    }
+    if context.has_mirror()? {
+        let checksum = open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum;
+        State::update(context, |state| state.replaces.push(checksum))?;
+    }
+    Ok(())
+}
+
+fn fetch_and_check(context: &mut Context, url: &str, predecessor: &Predecessor, own: &mut OwnMirror) -> Result<()> {
     let Some(written) = stream::find(context, url, None)?.written else { return Ok(()) };
     if *own == OwnMirror::None {
         remove_if_exists(&*context.disk, &context.mirror.database)?;
@@ -142,10 +177,6 @@ pub(crate) fn download(context: &mut Context, url: &str, predecessor: &Predecess
     if has_other_writer(context, predecessor)? {
         let text = "is not replicated: another machine has taken its stream over";
         return Err(context.error(Code::Fenced, text));
-    }
-    if context.has_mirror()? {
-        let checksum = open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum;
-        State::update(context, |state| state.replaces.push(checksum))?;
     }
     Ok(())
 }
@@ -192,6 +223,15 @@ pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
         std::thread::sleep(TURN_POLL);
     }
     Ok(())
+}
+
+/// Opens the downloaded mirror, unless the source has left. The next file of its name then gets the download.
+pub(crate) fn open_download(context: &Context, url: &str, source: &Source, own: &mut OwnMirror) -> Result<Mirror> {
+    if source.ending().is_some() {
+        return Err(context.unreadable(ReadError::Ended));
+    }
+    set_unused_download(context, None);
+    own.open(context, url)
 }
 
 /// Logs the image as the next commit of the downloaded mirror.

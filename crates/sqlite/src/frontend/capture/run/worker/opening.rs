@@ -51,7 +51,7 @@ impl Worker {
             return Ok(None);
         }
         let Some(source) = self.open_source()? else { return Ok(None) };
-        succession::await_ends(&self.context, &source)?;
+        succession::await_ends(&self.context, &source, &mut self.own_mirror)?;
         if self.context.root().is_some() && self.context.has_mirror()? != (self.own_mirror != OwnMirror::None) {
             return Err(OwnMirror::displaced(&self.context).into());
         }
@@ -64,7 +64,7 @@ impl Worker {
             succession::download(&mut self.context, &self.url, &predecessor, &mut self.own_mirror)?;
             if self.own_mirror != OwnMirror::None {
                 succession::await_turn(&self.context, &source)?;
-                let mirror = self.own_mirror.open(&self.context, &self.url)?;
+                let mirror = succession::open_download(&self.context, &self.url, &source, &mut self.own_mirror)?;
                 source.reader().state.miss();
                 succession::replace(&self.context, &mirror, &self.take_image(&mirror, &source)?)?;
                 return Ok(Some(mirror));

@@ -1,0 +1,78 @@
+//! A program that saves a database as it would any file: it writes a new one, and renames that over the last.
+
+use super::directories::confirm;
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::vacated::rename;
+use crate::fixture::wait_for;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
+use std::time::Duration;
+
+const SAVED: &str = "data/saved.db";
+/// A replacement needs several requests before it can be logged, so none outlasts them.
+const REQUEST_DELAY_MS: u64 = 100;
+const SAVE_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Stops the saves even if a check fails.
+struct Stop<'a>(&'a AtomicBool);
+
+impl Drop for Stop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, SeqCst);
+    }
+}
+
+/// Saves a database with a higher row each time. `check` can read the last row that was saved.
+fn while_saving(place: &Place, check: impl FnOnce(&AtomicU32)) {
+    let (row, has_ended) = (AtomicU32::new(1), AtomicBool::new(false));
+    place.link.delay_ms.store(REQUEST_DELAY_MS, SeqCst);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !has_ended.load(SeqCst) {
+                create(place, "built.db", row.load(SeqCst) + 1);
+                rename(place, "built.db", SAVED);
+                row.fetch_add(1, SeqCst);
+                std::thread::sleep(SAVE_INTERVAL);
+            }
+        });
+        let _stop = Stop(&has_ended);
+        wait_for("two saves", || (row.load(SeqCst) > 2).then_some(()));
+        check(&row);
+    });
+}
+
+fn stored_row(place: &Place) -> u32 {
+    place.restored("URL/saved.db").parse().expect("one row")
+}
+
+/// Regression: each file was replaced during the download of its stream, and the next one began that again.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn saves_that_are_faster_than_the_link_are_replicated() {
+    let place = Place::new(Kind::Server);
+    create(&place, SAVED, 1);
+    let _sidecar = place.sidecar("URL data/");
+    while_saving(&place, |row| {
+        let saved = row.load(SeqCst);
+        wait_for("a later save to be stored", || (stored_row(&place) > saved).then_some(()));
+    });
+}
+
+/// Regression: a response waited for each next file, until the saves ended.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn response_passes_during_such_saves_once_a_later_one_is_replicated() {
+    let place = Place::new(Kind::Server);
+    create(&place, SAVED, 1);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    while_saving(&place, |row| {
+        for _ in 0..2 {
+            let saved = row.load(SeqCst);
+            confirm(&gated);
+            assert!(stored_row(&place) >= saved);
+        }
+    });
+}

@@ -89,6 +89,8 @@ pub(super) struct Selection {
     pub at: Option<Millis>,
     /// The members of which nothing can be read.
     pub lost: BTreeSet<String>,
+    /// The names that are left out, because the program has renamed their databases.
+    pub old_names: BTreeSet<String>,
     /// The time is that of the last state without a pending file.
     pub is_last_whole: bool,
     pub uploads: Uploads,
@@ -125,6 +127,7 @@ impl Selection {
             files: None,
             at,
             lost: whole::check_record(url, &record, &listed, nodes)?,
+            old_names: BTreeSet::new(),
             is_last_whole: false,
             uploads: Uploads::default(),
             doubt: None,
@@ -247,8 +250,8 @@ impl Selection {
         Ok(())
     }
 
-    fn choose_databases(&self, url: &str, below: &mut Below, nodes: Option<&Nodes>) -> Result<()> {
-        let Self { only, files, at, .. } = self;
+    fn choose_databases(&mut self, url: &str, below: &mut Below, nodes: Option<&Nodes>) -> Result<()> {
+        let Self { only, files, at, old_names, .. } = self;
         below.databases.retain(|(name, _)| only.matches(name) && !files.as_ref().is_some_and(|it| it.is_deleted(name)));
         if let Some(files) = files.as_ref().filter(|files| below.databases.iter().any(|it| files.may_return(&it.0))) {
             let last = last_commits::read(url, nodes)?;
@@ -259,6 +262,7 @@ impl Selection {
             if *only != Selector::Path(PathBuf::from(&name)) && only.matches(&name) {
                 eprintln!("highwater: {name} is left out, because the program has renamed it");
                 below.databases.retain(|(other, _)| *other != name);
+                old_names.insert(name);
             }
         }
         // A description can download as much as the restore itself.

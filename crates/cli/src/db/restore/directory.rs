@@ -1,6 +1,7 @@
 //! Restores the selected databases and files of a directory, and reports what is missing.
 
-use super::members::{Commit, Members};
+use super::members::Members;
+use super::one_moment::{Change, Target};
 use super::other_paths;
 use crate::db::failure::failure;
 use crate::db::names::stream_url;
@@ -20,7 +21,7 @@ use highwater_protect::record::FILES;
 use highwater_sqlite::capture::{key_flag, quoted};
 use highwater_sqlite::restore::RestoreMode;
 use serde_json::json;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::path::Path;
 
@@ -33,8 +34,18 @@ pub(super) fn restore(
     nodes: Option<&Nodes>,
     json: bool,
 ) -> Result<()> {
-    let Selection { only, databases: mut selected, files: mut stored, at, lost, is_last_whole, uploads, doubt, access } =
-        selection;
+    let Selection {
+        only,
+        databases: mut selected,
+        files: mut stored,
+        at,
+        lost,
+        old_names,
+        is_last_whole,
+        uploads,
+        doubt,
+        access,
+    } = selection;
     if let Some(stored) = &mut stored {
         stored.keep_existing_folders(root, &only, &Vec::from_iter(selected.iter().map(|(name, _)| name.as_str())));
     }
@@ -43,7 +54,19 @@ pub(super) fn restore(
     let is_whole_root = matches!(only, Selector::Path(_) | Selector::Pattern(_));
     let members = Members::new(root, access.filter(|_| is_whole_root), nodes)?;
     let was_in_use = root.read_dir().is_ok_and(|mut entries| entries.next().is_some());
-    let mut results = Vec::new();
+    let (mut results, mut restored_commits) = (BTreeMap::new(), BTreeMap::new());
+    let absolute_root = std::path::absolute(root)?;
+    let file_of = |name: &str| absolute_root.join(only.destination(name.as_ref()).unwrap_or_default());
+    let show_failure = |name: &str, error: &anyhow::Error| {
+        eprintln!("highwater: {name}: {error:#}");
+        crate::db::directory::error_json(&file_of(name), error)
+    };
+    let show = |file: &Path, commit: u64| {
+        if !json {
+            println!("{} holds commit {commit}", file.display());
+        }
+        json!({ "path": file, "commit": commit })
+    };
     let (mut failed, mut newer) = (0, 0);
     let mut commits = LastCommits::default();
     let leave_out = |name: &str| {
@@ -54,7 +77,7 @@ pub(super) fn restore(
     };
     for entry in &mut selected {
         let (name, database) = &*entry;
-        let file = std::path::absolute(root.join(only.destination(name.as_ref()).unwrap_or_default()))?;
+        let file = file_of(name);
         if !existed(database, at) {
             leave_out(name);
             continue;
@@ -77,22 +100,37 @@ pub(super) fn restore(
                 // It fails unless the folder is empty.
                 drop(new_folders.into_iter().try_for_each(std::fs::remove_dir));
             }
-            Ok(Commit { number: commit, time }) => {
-                commits.add(name, commit, time.map(|time| time.0));
-                if json {
-                    results.push(json!({ "path": file, "commit": commit }));
-                } else {
-                    println!("{} holds commit {commit}", file.display());
-                }
+            Ok(commit) => {
+                commits.add(name, commit.number, commit.time.map(|time| time.0));
+                results.insert(name.clone(), show(&file, commit.number));
+                restored_commits.insert(name.clone(), commit);
             }
             Err(error) => {
                 commits.leave_out(name);
-                eprintln!("highwater: {name}: {error:#}");
-                results.push(crate::db::directory::error_json(&file, &error));
+                results.insert(name.clone(), show_failure(name, &error));
                 failed += 1;
             }
         }
     }
+    // A catalog has its own rule, and a program may be using the files of a target that was not empty.
+    if at.is_none() && stored.is_none() && !was_in_use && failed == 0 {
+        let target = Target { url, nodes, members: &members, file_of: &file_of, left_out: &old_names };
+        for (name, change) in target.catch_up(&restored_commits, |name| only.matches(name) && !lost.contains(name)) {
+            match change {
+                Change::Holds(commit) => drop(results.insert(name.clone(), show(&file_of(&name), commit))),
+                Change::Renamed => {
+                    eprintln!("highwater: {name} is removed again, because the program has renamed it meanwhile");
+                    results.remove(&name);
+                }
+                Change::Failed(error) => {
+                    results.insert(name.clone(), show_failure(&name, &error));
+                    failed += 1;
+                }
+            }
+        }
+    }
+    let count = selected.len().max(results.len());
+    let results = Vec::from_iter(results.into_values());
     let databases = selected.iter().filter(|(_, database)| existed(database, at));
     let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
     if is_whole_root && stored.as_ref().is_some_and(|stored| stored.list(&only).next().is_some()) {
@@ -156,7 +194,7 @@ pub(super) fn restore(
     }
     let report = report.unwrap_or_default();
     let lacking = BTreeSet::from_iter(report.problems.keys().chain(&report.pending).chain(report.incomplete.keys()));
-    match (failed, selected.len()) {
+    match (failed, count) {
         _ if has_nothing && !unfinished.is_empty() => Err(exit::coded(Code::Empty, "nothing was restored")),
         _ if is_not_found => Err(wanted.not_found(url, at)),
         (0, _) if !lacking.is_empty() => {

@@ -3,19 +3,20 @@
 use super::database::{ROOT, is_empty_and_open, read_privacy_and_head};
 use crate::db::local::{connect_options, disk};
 use crate::db::remote::scratch_directory;
-use crate::db::{captured, whole};
+use crate::db::{captured, files, whole};
 use crate::exit;
 use crate::output::Progress;
 use anyhow::{Context as _, Result};
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_client::code::Code;
-use highwater_sqlite::capture::{DirectoryAccess, create_directories};
+use highwater_sqlite::capture::{DirectoryAccess, Options, StreamEnd, create_directories};
 use highwater_sqlite::engine::Layout;
 use highwater_sqlite::restore::{self, RestoreMode};
 use std::fs::File;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 pub(super) struct Members<'a> {
     /// The absolute path of the target.
@@ -29,6 +30,8 @@ pub(super) struct Members<'a> {
 pub(super) struct Commit {
     pub number: u64,
     pub time: Option<Millis>,
+    /// Where its stream ended before the download.
+    pub end: Option<StreamEnd>,
 }
 
 impl<'a> Members<'a> {
@@ -76,13 +79,15 @@ impl<'a> Members<'a> {
         let mut progress = Progress::new("restoring");
         let mut report = |at: restore::RestoreProgress| progress.set(at.bytes, at.bytes_total);
         let client = connect_options(self.nodes);
+        // The download reports a failure.
+        let end = StreamEnd::read_recent(url, &Options { timeout: Duration::ZERO, ..files::options(self.nodes) });
         let restored = restore::restore_recent_with_time(&disk(), url, file, mode, client, &mut report);
         // The disk cannot repair an earlier state.
         if let (Err(error), RestoreMode::Detached) = (&restored, mode) {
             whole::hand_over(url, error, self.nodes);
         }
         let (restored, time) = restored?;
-        Ok(Commit { number: restored.lsn, time })
+        Ok(Commit { number: restored.lsn, time, end: end.ok().flatten() })
     }
 
     /// The commit, if an earlier restore has written exactly what this one would. It finishes that one.

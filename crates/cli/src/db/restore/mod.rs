@@ -3,6 +3,7 @@
 mod database;
 mod directory;
 mod members;
+mod one_moment;
 mod other_paths;
 
 use super::local::{absolute, connect_options};

@@ -54,6 +54,8 @@ mod rebuilds;
 #[cfg(target_os = "linux")]
 mod repeated_replacements;
 mod replacements;
+#[cfg(target_os = "linux")]
+mod restores_beside_writer;
 mod running;
 mod site;
 mod starts;

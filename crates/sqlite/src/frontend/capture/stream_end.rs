@@ -49,6 +49,22 @@ impl StreamEnd {
         Ok(Self { recorded_ms: wall().0, by_rollback: true, ..end })
     }
 
+    /// Where the stream at `url` ends, or has ended a moment ago. It has no checksum, and so must not be recorded.
+    /// # Errors
+    /// The stream could not be read.
+    #[doc(hidden)]
+    pub fn read_recent(url: &str, options: &Options) -> Result<Option<Self>, CaptureError> {
+        let remote = RemoteStream::new(url, options.client())?.until(Instant::now().checked_add(options.timeout));
+        let of_head = |head: Head| Self {
+            incarnation: head.incarnation.get(),
+            offset: head.next.0,
+            checksum: 0,
+            recorded_ms: 0,
+            by_rollback: false,
+        };
+        Ok(remote.find_recent()?.map(|found| of_head(found.head)))
+    }
+
     /// Whether it is the same end as `other`, or a later one of the same stream.
     #[must_use]
     pub fn covers(&self, other: &Self) -> bool {

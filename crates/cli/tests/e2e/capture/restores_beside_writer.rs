@@ -1,0 +1,82 @@
+//! A restore of a directory without `--files`, while its program moves rows from one name to another.
+
+use super::directories::confirm;
+use super::gate::Gated;
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::insert;
+use super::vacated::{databases, rename};
+use crate::content::stock_write;
+use crate::fixture::{text, wait_for};
+use serde_json::Value;
+use std::os::unix::fs::PermissionsExt;
+
+const FIRST: &str = "data/a.db";
+const LAST: &str = "data/z.db";
+
+/// Restores `a.db` with the row 1 and `z.db` with 2 into `copy`. `act` runs between the two.
+fn restore_around(act: impl FnOnce(&Place, &Gated)) -> Place {
+    let place = Place::new(Kind::Server);
+    create(&place, FIRST, 1);
+    create(&place, LAST, 2);
+    std::fs::set_permissions(place.path(FIRST), PermissionsExt::from_mode(0o640)).expect("a file");
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    let held = || place.link.held_request.lock().expect("no panic");
+    *held() = Some(("GET /v1/stream/apps/app/z.db/file-access", false));
+    let page = std::thread::scope(|scope| {
+        let restore = scope.spawn(|| place.run("db restore --json URL copy/"));
+        wait_for("the request", || held().filter(|(_, has_come)| *has_come));
+        act(&place, &gated);
+        confirm(&gated);
+        *held() = None;
+        restore.join().expect("no panic").json()
+    });
+    let path = |entry: &Value| entry["path"].as_str().expect("a path").to_owned();
+    let listed = Vec::from_iter(page["databases"].as_array().expect("a list").iter().map(path));
+    let entries = place.path("copy").read_dir().expect("a folder");
+    let mut written = Vec::from_iter(entries.map(|entry| text(&entry.expect("an entry").path()).to_owned()));
+    written.sort();
+    assert_eq!(listed, written);
+    place
+}
+
+/// Regression: it exited with 0, and no file had the row 2, which was confirmed before it began.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rows_that_are_rotated_during_a_restore_are_in_the_archive() {
+    for (archive, expected) in [(FIRST, &["a.db 2", "z.db 3"][..]), ("data/new.db", &["a.db 1", "new.db 2", "z.db 3"])]
+    {
+        let place = restore_around(|place, _| {
+            rename(place, LAST, archive);
+            create(place, LAST, 3);
+        });
+        assert_eq!(databases(&place, "copy"), expected);
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn busy_databases_are_restored_to_one_moment() {
+    let place = restore_around(|place, gated| {
+        for (file, row) in [(FIRST, 3), (LAST, 4), (FIRST, 5)] {
+            // No two commits may share a millisecond.
+            std::thread::sleep(std::time::Duration::from_millis(2));
+            stock_write(&place.path(file), &insert(row));
+            confirm(gated);
+        }
+    });
+    assert_eq!(databases(&place, "copy"), ["a.db 1,3", "z.db 2,4"]);
+    assert_eq!(place.path("copy/a.db").metadata().unwrap().permissions().mode() & 0o777, 0o640);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_is_renamed_during_a_restore_has_one_name() {
+    let place = restore_around(|place, gated| {
+        rename(place, FIRST, "data/new.db");
+        confirm(gated);
+        stock_write(&place.path(LAST), &insert(3));
+    });
+    assert_eq!(databases(&place, "copy"), ["new.db 1", "z.db 2,3"]);
+}

@@ -35,14 +35,23 @@ fn split(mut at: Chain, end: Chain, read: ReadAt<'_>) -> io::Result<Option<Vec<T
 impl Span {
     /// `None` if the `-wal` does not have these frames. They are copied if they fit into `copy_bytes_max`.
     pub fn read(wal: Arc<dyn File>, first: Chain, end: Chain, copy_bytes_max: u64) -> io::Result<Option<Self>> {
-        let mut span = Self { first, end, transactions: Vec::new(), store: Store::Wal(wal) };
+        let mut span = Self { first, end, transactions: Vec::new(), store: Store::Wal(wal.clone()) };
         if span.bytes() <= copy_bytes_max {
             let mut copy = vec![0; span.bytes() as usize];
             span.read_at(&mut copy, first.offset())?;
             span.store = Store::Copy(copy);
         }
-        let transactions = split(first, end, &|buffer, offset| span.read_at(buffer, offset))?;
-        Ok(transactions.map(|transactions| Self { transactions, ..span }))
+        let Some(transactions) = split(first, end, &|buffer, offset| span.read_at(buffer, offset))? else {
+            return Ok(None);
+        };
+        // A transaction that has spilled writes blank frames until its commit. Having no salt, those that follow a reset
+        // would pass for the frames that they overwrite. A reset writes the header first.
+        let has_unchecked =
+            first.checksum == Checksum::default() || transactions.iter().any(|it| it.first_blank.is_some());
+        if has_unchecked && Chain::read(&*wal, 0)?.is_none_or(|start| start.salt != end.salt) {
+            return Ok(None);
+        }
+        Ok(Some(Self { transactions, ..span }))
     }
 
     pub fn bytes(&self) -> u64 {

@@ -207,7 +207,10 @@ impl Run {
 }
 
 fn simulate(seed: u64, modes: &[Mode]) -> Run {
-    let mut run = Run::new(seed, modes[0]);
+    finish(Run::new(seed, modes[0]), modes)
+}
+
+fn finish(mut run: Run, modes: &[Mode]) -> Run {
     run.interleave(modes, 60);
     run.kernel.world().program.modes.clear();
     run.kernel.world().run_until(|_| false);
@@ -249,6 +252,16 @@ fn simulate_all(modes: &[Mode]) -> Coverage {
 fn wal_is_followed_in_any_interleaving() {
     let coverage = simulate_all(&[Mode::Wal]);
     assert!(coverage.transactions > 200 && coverage.created_logs > 0);
+}
+
+/// Regression: blank frames that followed a reset passed for the published ones that they had overwritten.
+#[test]
+fn spilled_transactions_are_followed_in_any_interleaving() {
+    for seed in (0..100 * seed_factor()).chain([13_308]) {
+        let run = Run::new(seed, Mode::Wal);
+        run.kernel.world().program.spills = true;
+        finish(run, &[Mode::Wal]);
+    }
 }
 
 #[test]

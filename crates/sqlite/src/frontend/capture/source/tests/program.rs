@@ -102,6 +102,8 @@ pub struct Program {
     pub kills: u32,
     /// It also copies and renames other databases over its own.
     pub replaces_file: bool,
+    /// Its transactions in WAL mode outgrow their cache, and write their first frame twice.
+    pub spills: bool,
     connection: Option<Mode>,
     /// `None` while a new connection would build it.
     index: Option<WalIndex>,
@@ -121,6 +123,7 @@ impl Program {
             actions: Vec::new(),
             kills: 0,
             replaces_file: true,
+            spills: false,
             connection: None,
             index: None,
             has_committed: false,
@@ -438,12 +441,21 @@ impl Program {
             index.end = start;
             self.push([Step::Write(Wal, 0, header)]);
         }
+        let mut late_headers = Vec::new();
         for &page in &pages {
             let is_commit = action != Action::Rollback && pages.last() == Some(&page);
             let at = index.end.offset() as usize;
             let frame = Frame { page, pages_after: if is_commit { after.pages() } else { 0 } };
-            let header = index.end.advance(frame, after.page(page));
+            let mut header = index.end.advance(frame, after.page(page));
+            // Once SQLite has overwritten a frame, it leaves the salts and checksums of the next ones to the commit.
+            if self.spills && pages.first() != Some(&page) {
+                late_headers.push(Step::Write(Wal, at, header.into()));
+                header[8..].fill(0);
+            }
             self.push([Step::Write(Wal, at, header.into()), Step::Write(Wal, at + 24, after.page(page).into())]);
+        }
+        if action != Action::Rollback {
+            self.steps.extend(late_headers);
         }
         if action == Action::Commit {
             if self.connection == Some(Mode::PrivateWal) {

@@ -202,7 +202,13 @@ impl<'a> Plan<'a> {
         }
         let starts = DirectoryStream::new(&self.subject.url, &options(self.nodes)).map_err(exit::of)?;
         starts.claim().map_err(exit::of)?;
-        self.steps.iter_mut().try_for_each(|step| step.rollback.fence()).map_err(exit::of)?;
+        // A fence would bring a vacant name back before any record tells a start to finish the rollback. Such a stream
+        // has no writer, and the claim above keeps the program from becoming one.
+        let has_renamed = self.steps.iter().any(|step| step.was_renamed);
+        let vacant = if has_renamed { old_names(&self.subject.url, None, self.nodes)? } else { BTreeSet::new() };
+        for step in self.steps.iter_mut().filter(|step| !(step.was_renamed && vacant.contains(&step.member.name))) {
+            step.rollback.fence().map_err(exit::of)?;
+        }
         self.vacated.iter().try_for_each(Vacating::fence)?;
         Ok(Some(starts))
     }
@@ -211,7 +217,7 @@ impl<'a> Plan<'a> {
     pub fn await_undo_time(&self, described: &Described, last_file_ms: Option<u64>) -> Result<Option<Millis>> {
         let mut written = Vec::from_iter(last_file_ms);
         let mut rolled_back = Vec::new();
-        // The fence of an interrupted run would have brought every name back.
+        // A name that is vacant shows a change since any earlier rollback to this time.
         let may_continue = !self.steps.iter().any(|step| step.was_renamed);
         for Step { member, rollback, .. } in &self.steps {
             let times = if may_continue && rollback.was_applied()? { &mut rolled_back } else { &mut written };
@@ -249,7 +255,10 @@ fn undo_time_ms(written: &[u64], rolled_back: &[u64], now_ms: u64) -> u64 {
 
 impl Step<'_> {
     /// With `covers_unsent`, a database that has the wanted contents gets a commit too.
-    pub fn apply(self, covers_unsent: bool, is_quiet: bool) -> Result<Value> {
+    pub fn apply(mut self, covers_unsent: bool, is_quiet: bool) -> Result<Value> {
+        if self.was_renamed && covers_unsent {
+            self.rollback.fence().map_err(exit::of)?;
+        }
         let Member { name, url, .. } = self.member;
         let Rollback { target, last, is_current, .. } = self.rollback;
         let commits = !is_current || (covers_unsent && self.rollback.force_commit()?);

@@ -1,11 +1,13 @@
 //! Restores and rollbacks to a time at which a name was vacant, although it has had a database since.
 
+use super::files::interruptions::kill_at_each_write;
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
 use super::vacated::{LIVE, STAGED, databases, rename};
 use crate::content::{stock, stock_write};
 use crate::fixture::copy_folder;
+use std::collections::BTreeSet;
 use std::fs;
 
 /// Commits this row in a run of its own, and returns the time of that commit.
@@ -131,4 +133,24 @@ fn name_that_a_copy_has_brought_back_is_restored_for_later_times() {
     place.run("protect URL data/ -- true").ok();
     let later = write(&place, LIVE, 8);
     assert_eq!(restored_at(&place, &later), ["app.db 7,8", "staged.db 7"]);
+}
+
+/// Regression: its fence brought the name back, before the record that makes a start finish it.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_after_a_killed_rollback_has_the_names_of_one_time() {
+    let place = Place::new(Kind::Folder);
+    create(&place, "data/old.db", 5);
+    migrate(&place, 1);
+    let time = write(&place, LIVE, 9);
+    place.run(&format!("protect URL data/ -- /bin/mv {LIVE} data/old.db")).ok();
+    create(&place, "built.db", 2);
+    place.run(&format!("protect URL data/ -- /bin/mv built.db {STAGED}")).ok();
+    let mut seen = BTreeSet::new();
+    kill_at_each_write(&place, &format!("db rollback URL --yes --at {time}"), |point| {
+        place.run(&format!("protect URL new-{point}/ -- true")).ok();
+        seen.insert(databases(&place, &format!("new-{point}")).join("; "));
+        true
+    });
+    assert_eq!(Vec::from_iter(seen), ["app.db 1,0,9; old.db 5", "old.db 1,0,9; staged.db 2"]);
 }

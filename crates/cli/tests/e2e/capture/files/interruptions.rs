@@ -40,7 +40,7 @@ fn state(place: &Place, root: &str) -> String {
 }
 
 /// Calls `check` after each kill until that returns `false`, or the command ends by itself. Returns the kills.
-fn kill_at_each_write(place: &Place, line: &str, mut check: impl FnMut(usize) -> bool) -> usize {
+pub fn kill_at_each_write(place: &Place, line: &str, mut check: impl FnMut(usize) -> bool) -> usize {
     let library = compile_faults(place.path("faults.so"));
     replace_folder(&place.path("replica"), &place.path("saved"));
     let goes_on = |point: &usize| {

@@ -8,7 +8,7 @@ mod damage;
 mod disks;
 mod earlier_times;
 mod excluded_later;
-mod interruptions;
+pub(super) mod interruptions;
 mod live_restores;
 mod logs;
 mod messages;

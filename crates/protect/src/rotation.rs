@@ -44,7 +44,7 @@ enum Upload {
     Missing,
     /// With the bytes that it has left to send, as far as they are logged.
     Unsent(u64),
-    /// The file is empty or cannot be captured, which no wait changes.
+    /// The file has no commit or cannot be captured, which no wait changes.
     Stuck,
     Replicated,
 }
@@ -142,7 +142,7 @@ impl<M: Captured> Members<M> {
                 let health = capture.health();
                 let is_faulty = health.is_missing || health.cause.is_some_and(|cause| cause.class() != Class::Outage);
                 // A file that was renamed again shows a fault too, until the next examination.
-                if is_faulty && capture.logged_commit() == 0 && !capture.has_left() {
+                if (is_faulty || capture.has_no_commit()) && capture.logged_commit() == 0 && !capture.has_left() {
                     Upload::Stuck
                 } else {
                     Upload::Unsent(health.pending_bytes)

@@ -76,3 +76,24 @@ fn response_passes_during_such_saves_once_a_later_one_is_replicated() {
         }
     });
 }
+
+/// Regression: the status was that of the download, which has nothing to send.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replacement_that_waits_for_another_upload_is_not_protected() {
+    let place = Place::new(Kind::Server);
+    create(&place, SAVED, 1);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    place.link.refuses_commits.store(true, SeqCst);
+    create(&place, "data/app.db", 2);
+    create(&place, "built.db", 3);
+    rename(&place, "built.db", SAVED);
+    wait_for("the verdict", || {
+        let status = place.run("db status --check data/saved.db");
+        (status.status != 0 && status.stderr.contains("has replaced")).then_some(())
+    });
+    place.link.refuses_commits.store(false, SeqCst);
+    confirm(&gated);
+    place.run("db status --check data/saved.db").ok();
+}

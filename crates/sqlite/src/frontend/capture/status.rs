@@ -31,6 +31,11 @@ impl CaptureStatus {
             let text = "capture is not running, and the file may have newer commits; `highwater db push` sends them";
             state.condition = Some(Condition::coded(Code::NotCaptured, text).message);
         }
+        // The mirror is then a download of the database before it, and has nothing to send.
+        if running && !state.replaces.is_empty() {
+            let text = "the file that has replaced its database is not replicated yet";
+            state.condition.get_or_insert(Condition::coded(Code::FirstUpload, text).message);
+        }
         if is_marked_damaged(&*context.disk, &context.mirror) {
             state.condition.get_or_insert(Condition::of_found_damage().message);
         }

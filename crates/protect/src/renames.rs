@@ -73,7 +73,7 @@ pub(crate) trait Captured {
 
 #[derive(Default)]
 struct State {
-    /// The databases that have left these names, and when. Their new names may not be replicated yet.
+    /// The databases that have left these names, and when they were last seen. Their new names may not be replicated yet.
     departed: BTreeMap<String, (Departure, Instant)>,
     /// The departures that the record does not mention yet.
     unrecorded: BTreeMap<String, StreamEnd>,
@@ -143,9 +143,18 @@ impl Renames {
     }
 
     pub fn note_departure(&self, name: &str, departure: Departure) {
+        let departed = &mut self.state.locked().departed;
+        departed.remove(name);
         if departure.may_be_rename() {
-            self.state.locked().departed.insert(name.to_owned(), (departure, Instant::now()));
+            departed.insert(name.to_owned(), (departure, Instant::now()));
             self.has_work.notify_all();
+        }
+    }
+
+    /// For a departure whose name another database has taken. That may leave again before it is logged.
+    pub fn note_final_end(&self, name: &str, end: StreamEnd) {
+        if let Some((departure, _)) = self.state.locked().departed.get_mut(name).filter(|(it, _)| end.covers(&it.end)) {
+            departure.end = end;
         }
     }
 
@@ -165,7 +174,6 @@ impl Renames {
     /// The database must be among the members by now.
     pub fn note_arrival(&self, name: &str) {
         let mut state = self.state.locked();
-        state.departed.remove(name);
         state.has_reused_name |= state.may_be_recorded(name);
         self.has_work.notify_all();
     }
@@ -236,12 +244,19 @@ impl Renames {
         }
         state.departed.retain(|old, (departure, since)| {
             let follower = members.iter().find(|(member, _)| member.capture().follows(departure));
-            let Some((member, is_replicated)) = follower else { return since.elapsed() < ARRIVAL_TIMEOUT };
+            if follower.is_some() {
+                *since = Instant::now();
+            }
+            // A new database of that name may leave before it is logged. The stream then still ends with the renamed one.
+            if let Some((successor, _)) = members.iter().find(|(member, _)| member.relative() == old) {
+                let has_returned = follower.is_some_and(|(member, _)| member.relative() == old);
+                return !has_returned && successor.capture().logged_commit() == 0 && since.elapsed() < ARRIVAL_TIMEOUT;
+            }
             // Until then, the old name's stream has the only copy.
-            if member.relative() != old && *is_replicated {
+            if let Some((member, true)) = follower {
                 update.renamed.insert(old.clone(), (departure.end, member.relative().to_owned()));
             }
-            member.relative() != old
+            since.elapsed() < ARRIVAL_TIMEOUT
         });
         if let Some(recorded) = &mut state.recorded {
             recorded.extend(update.renamed.keys().cloned());

@@ -246,7 +246,9 @@ impl Launcher {
         if let Some(new) = capture.current_path().filter(|new| *new != name.file && departure.leads_to(new)) {
             DirectoryRecord::add_old_names(&new, [(name.relative.clone(), departure.end)].into());
         }
-        if !has_successor {
+        if has_successor {
+            self.registry.renames.note_final_end(&name.relative, departure.end);
+        } else {
             self.note_departure(name, Some(departure));
         }
     }

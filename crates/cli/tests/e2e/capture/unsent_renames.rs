@@ -169,3 +169,34 @@ fn rotation_of_two_generations_keeps_its_order_across_restarts() {
         );
     }
 }
+
+/// Regression: the stream of the staging name kept the first file, which came back. A program that found it migrated it
+/// over its later rows.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn staging_name_stays_away_if_its_file_is_replaced_again_before_it_is_sent() {
+    for second in [STAGED, "built.db"] {
+        let mut place = Place::new(Kind::Server);
+        create(&place, LIVE, 1);
+        create(&place, STAGED, 2);
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        place.set_down(true);
+        let await_joins = |name: &str, count| {
+            wait_for("a join", || (gated.capture.log().matches(&format!("{name} to")).count() >= count).then_some(()));
+        };
+        rename(&place, STAGED, LIVE);
+        await_joins(LIVE, 1);
+        create(&place, second, 3);
+        await_joins(STAGED, usize::from(second == STAGED));
+        rename(&place, second, LIVE);
+        await_joins(LIVE, 2);
+        place.set_down(false);
+        confirm(&gated);
+        drop(gated);
+        for folder in ["new", "data"] {
+            place.run(&format!("protect URL {folder}/ -- true")).ok();
+            assert_eq!(databases(&place, folder), ["app.db 3"], "{second}, {folder}");
+        }
+    }
+}

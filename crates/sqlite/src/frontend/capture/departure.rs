@@ -2,6 +2,7 @@
 
 use super::context::{CaptureError, Context, Options};
 use super::mirror::state::State;
+use super::platform::Handle;
 use super::platform::os::Identity;
 use super::run::handle::Capture;
 use super::run::succession;
@@ -14,12 +15,17 @@ use crate::formats::meta::Meta;
 use crate::local::engine::open::open_meta;
 use crate::sys::guard::lock;
 use highwater_client::code::Code;
+use std::fmt;
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// A database whose capture has ended, because its file has left its name.
 #[derive(Debug, Clone)]
 pub struct Departure {
     fate: Fate,
+    /// The file that has moved, which shows whether it has been replaced since.
+    moved: Option<Arc<MovedFile>>,
     /// The end of the stream of its old name.
     pub end: StreamEnd,
 }
@@ -33,17 +39,31 @@ enum Fate {
     Deleted,
 }
 
+struct MovedFile(AssertUnwindSafe<Arc<dyn Handle>>);
+
+impl fmt::Debug for MovedFile {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_tuple("MovedFile").field(&self.0.id()).finish()
+    }
+}
+
 impl Departure {
+    /// The file may have been replaced under its new name before it was replicated there.
+    fn current_fate(&self) -> Fate {
+        let deleted = self.moved.as_ref().map(|moved| &*moved.0).filter(|file| file.is_deleted());
+        deleted.and_then(|file| file.path_at_deletion()).map_or_else(|| self.fate.clone(), Fate::Superseded)
+    }
+
     /// For a file whose rename an earlier run has seen. `None` if it is missing.
     #[must_use]
     pub fn to(file: &Path, end: StreamEnd) -> Option<Self> {
-        Some(Self { fate: Fate::Moved(Identity::at(file)?), end })
+        Some(Self { fate: Fate::Moved(Identity::at(file)?), moved: None, end })
     }
 
     /// Whether this path has the file now, or was the last to have it.
     #[must_use]
     pub fn leads_to(&self, file: &Path) -> bool {
-        match &self.fate {
+        match &self.current_fate() {
             Fate::Moved(moved) => Identity::at(file) == Some(*moved),
             Fate::Superseded(path) => path == file,
             Fate::Deleted => false,
@@ -246,7 +266,9 @@ impl Capture {
             Some(last) if last != self.context.source.database => Fate::Superseded(last),
             _ => Fate::Deleted,
         };
-        Some(Departure { fate, end })
+        let has_moved = matches!(fate, Fate::Moved(_));
+        let moved = has_moved.then(|| Arc::new(MovedFile(AssertUnwindSafe(source.database.clone()))));
+        Some(Departure { fate, moved, end })
     }
 
     /// For a capture whose file is captured under a new name. A start would send its last commits under the old one, and
@@ -278,7 +300,7 @@ impl Capture {
     #[must_use]
     pub fn follows(&self, departure: &Departure) -> bool {
         let Some(source) = self.shared.source() else { return false };
-        match &departure.fate {
+        match &departure.current_fate() {
             Fate::Moved(file) => source.database.id() == *file,
             Fate::Superseded(path) => *path == self.context.source.database && !self.has_left(),
             Fate::Deleted => false,

@@ -253,7 +253,9 @@ impl Comparison<'_> {
             }
             return Ok(Round::Torn);
         }
-        if !is_explained {
+        // A truncation takes effect before its event, which can come much later if the file is large.
+        let is_cut_off = reader.file_bytes().is_some_and(|bytes| view.is_cut_off_at(bytes));
+        if !is_explained || is_cut_off {
             reader.state.miss();
             return Ok(Round::Torn);
         }

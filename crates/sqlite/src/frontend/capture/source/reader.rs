@@ -276,6 +276,11 @@ impl Reader {
         Ok(stamp)
     }
 
+    /// The length of the database file at the last thorough poll.
+    pub(super) fn file_bytes(&self) -> Option<u64> {
+        Some(self.baseline.as_ref()?.stamp.version?.bytes)
+    }
+
     pub(super) fn copy_bytes_left(&self) -> u64 {
         let copied = self.state.spans().iter().filter(|span| span.is_copied()).map(Span::bytes).sum();
         self.copy_bytes_max.min(COPY_BYTES_MAX).saturating_sub(copied)

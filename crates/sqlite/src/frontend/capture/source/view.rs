@@ -23,6 +23,8 @@ pub(crate) struct View {
     /// 0 if the file has no commit.
     pub pages: PageNumber,
     pub header: [u8; HEADER_BYTES],
+    /// The length of the database file.
+    file_bytes: u64,
     /// Why the file is no database.
     pub defect: Option<String>,
 }
@@ -41,6 +43,7 @@ impl View {
             page_size: 0,
             pages: 0,
             header: [0; HEADER_BYTES],
+            file_bytes: 0,
             defect: None,
         }
     }
@@ -49,6 +52,7 @@ impl View {
     pub(super) fn measure(&mut self) -> io::Result<()> {
         let read = self.database.read_at(&mut self.header, 0)?;
         let length = self.database.length()?;
+        self.file_bytes = length;
         // After the file, because SQLite writes the journal first.
         self.undo = self.read_undo()?;
         (self.page_size, self.pages) = match (&self.wal, &self.undo, read_shape(self.header, read, length)) {
@@ -94,6 +98,11 @@ impl View {
 
     pub(super) fn is_from_file(&self, number: PageNumber) -> bool {
         !self.is_in_wal(number) && !self.undo.as_ref().is_some_and(|undo| undo.offsets.contains_key(&number))
+    }
+
+    /// Whether a file of this length lacks pages that the view has taken from it.
+    pub(super) fn is_cut_off_at(&self, bytes: u64) -> bool {
+        bytes < self.file_bytes.min(self.offset(self.pages + 1))
     }
 
     /// Whether a reset may have overwritten frames. It writes the header first.

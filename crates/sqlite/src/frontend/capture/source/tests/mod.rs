@@ -254,14 +254,27 @@ fn wal_is_followed_in_any_interleaving() {
     assert!(coverage.transactions > 200 && coverage.created_logs > 0);
 }
 
-/// Regression: blank frames that followed a reset passed for the published ones that they had overwritten.
+fn simulate_spills(seed: u64) {
+    let run = Run::new(seed, Mode::Wal);
+    run.kernel.world().program.spills = true;
+    finish(run, &[Mode::Wal]);
+}
+
 #[test]
 fn spilled_transactions_are_followed_in_any_interleaving() {
-    for seed in (0..100 * seed_factor()).chain([13_308]) {
-        let run = Run::new(seed, Mode::Wal);
-        run.kernel.world().program.spills = true;
-        finish(run, &[Mode::Wal]);
-    }
+    (0..100 * seed_factor()).for_each(simulate_spills);
+}
+
+/// Regression: they passed for the published frames that they had overwritten.
+#[test]
+fn blank_frames_that_follow_a_reset_are_not_stored() {
+    simulate_spills(13_308);
+}
+
+/// Regression: a copy had emptied the file, and its event had not come yet. The missing pages were stored as zeros.
+#[test]
+fn file_that_is_truncated_during_a_comparison_is_not_stored() {
+    simulate_spills(26_316);
 }
 
 #[test]

@@ -479,7 +479,8 @@ impl Wal {
     /// Whether the wal-index has changed since the last read, and not just by a writer. A writer's later commits can wait,
     /// but a recovery may publish earlier ones.
     fn may_have_recovered(&self, now: Index) -> bool {
-        let is_writer = self.count.is_some() && now.is_built && now.commits > self.index.commits;
+        // Without events, the count outlasts the recovery that had cleared the wal-index at the last read.
+        let is_writer = self.count.is_some() && self.index.is_built && now.is_built && now.commits > self.index.commits;
         (now.end, now.salt) != (self.index.end, self.index.salt) && !is_writer
     }
 

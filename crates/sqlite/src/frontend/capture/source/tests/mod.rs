@@ -271,6 +271,12 @@ fn blank_frames_that_follow_a_reset_are_not_stored() {
     simulate_spills(13_308);
 }
 
+/// Regression: the commits that it published passed for those of a writer after the poll's start, which can wait.
+#[test]
+fn recovery_that_ends_during_a_poll_without_events_hides_no_commit() {
+    simulate_spills(69_665);
+}
+
 /// Regression: a copy had emptied the file, and its event had not come yet. The missing pages were stored as zeros.
 #[test]
 fn file_that_is_truncated_during_a_comparison_is_not_stored() {

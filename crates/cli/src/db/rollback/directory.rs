@@ -103,7 +103,8 @@ fn carry_out(mut plan: Plan<'_>, scratch: &Path, is_quiet: bool, attempts: u32) 
     // The program may have created a database between the plan and the fence.
     if plan.is_protected
         && let Some(fenced) = Subject::directory_at(&subject.url, &options(nodes))?
-        && fenced.members.iter().any(|member| subject.members.iter().all(|planned| planned.name != member.name))
+        && (fenced.members.iter().any(|member| subject.members.iter().all(|planned| planned.name != member.name))
+            || plan.has_reused_name()?)
     {
         ensure!(attempts > 1, "the program keeps creating databases");
         drop(plan);

@@ -43,6 +43,8 @@ pub(super) struct Plan<'a> {
     pub nodes: Option<&'a Nodes>,
     pub steps: Vec<Step<'a>>,
     pub vacated: Vec<Vacating<'a>>,
+    /// The names that were vacant at that time, and are now.
+    vacant: Vec<&'a str>,
     /// Without a catalog they stay, because a deletion could not be undone.
     created_later: Vec<&'a Member>,
     /// Those among them stay in any case.
@@ -65,6 +67,7 @@ impl<'a> Plan<'a> {
             nodes,
             steps: Vec::new(),
             vacated: Vec::new(),
+            vacant: Vec::new(),
             created_later: Vec::new(),
             lost_history,
             files,
@@ -78,6 +81,7 @@ impl<'a> Plan<'a> {
             let was_renamed = old_names_now.contains(&member.name);
             if old_names.contains(&member.name) {
                 if was_renamed {
+                    plan.vacant.push(&member.name);
                     continue;
                 }
                 // A catalog says by itself which databases existed.
@@ -111,6 +115,15 @@ impl<'a> Plan<'a> {
             return Err(exit::with(exit::Status::NotFound, text));
         }
         Ok(plan)
+    }
+
+    /// Whether the program has put a database under a name that the plan leaves alone.
+    pub fn has_reused_name(&self) -> Result<bool> {
+        if self.vacant.is_empty() {
+            return Ok(false);
+        }
+        let vacant_now = old_names(&self.subject.url, None, self.nodes)?;
+        Ok(self.vacant.iter().any(|name| !vacant_now.contains(*name)))
     }
 
     pub fn later_names(&self) -> Vec<&'a str> {

@@ -1,12 +1,13 @@
 //! Restores and rollbacks to a time at which a name was vacant, although it has had a database since.
 
+use super::directories::confirm;
 use super::files::interruptions::kill_at_each_write;
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
 use super::vacated::{LIVE, STAGED, databases, rename};
 use crate::content::{stock, stock_write};
-use crate::fixture::copy_folder;
+use crate::fixture::{copy_folder, wait_for};
 use std::collections::BTreeSet;
 use std::fs;
 
@@ -153,4 +154,24 @@ fn start_after_a_killed_rollback_has_the_names_of_one_time() {
         true
     });
     assert_eq!(Vec::from_iter(seen), ["app.db 1,0,9; old.db 5", "old.db 1,0,9; staged.db 2"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rollback_covers_a_vacant_name_that_is_used_again_after_its_plan() {
+    let place = Place::new(Kind::Server);
+    migrate(&place, 1);
+    let vacant = write(&place, LIVE, 9);
+    let gated = place.gated("URL data/");
+    let held = || place.link.held_request.lock().expect("no panic");
+    *held() = Some(("POST /v1/stream/apps/app/.protect ", false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| roll_back(&place, &vacant));
+        wait_for("the fence", || held().filter(|(_, has_come)| *has_come));
+        create(&place, STAGED, 2);
+        confirm(&gated);
+        *held() = None;
+    });
+    drop(gated);
+    assert_start_gives(&place, &["app.db 1,0,9"]);
 }

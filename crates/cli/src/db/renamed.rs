@@ -7,21 +7,33 @@ use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_protect::ownership::record_at;
 use highwater_protect::{Error, still_vacated, vacated_at};
-use highwater_sqlite::capture::Options;
-use std::collections::BTreeSet;
+use highwater_sqlite::capture::{Options, StreamEnd};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// Those that were vacant at the time `at`, or else now.
 pub(super) fn old_names(url: &str, at: Option<Millis>, nodes: Option<&Nodes>) -> Result<BTreeSet<String>> {
-    let options = Options { nodes: nodes.cloned(), ..Options::default() };
-    let vacated_now = || -> Result<_, Error> {
-        let renamed = record_at(url, &options)?.read()?.renamed;
-        Ok(still_vacated(url, &renamed, |_| true, &options)?.into_keys().collect())
-    };
-    match at.map_or_else(vacated_now, |time| vacated_at(url, time, &options)) {
-        Ok(names) => Ok(names),
+    match at {
+        Some(time) => unless_denied(vacated_at(url, time, &options(nodes))),
+        None => Ok(vacant_now(url, nodes)?.into_keys().collect()),
+    }
+}
+
+/// With the ends of their streams.
+pub(super) fn vacant_now(url: &str, nodes: Option<&Nodes>) -> Result<BTreeMap<String, StreamEnd>> {
+    let options = options(nodes);
+    let read = || still_vacated(url, &record_at(url, &options)?.read()?.renamed, |_| true, &options);
+    unless_denied(read())
+}
+
+fn options(nodes: Option<&Nodes>) -> Options {
+    Options { nodes: nodes.cloned(), ..Options::default() }
+}
+
+fn unless_denied<T: Default>(names: Result<T, Error>) -> Result<T> {
+    match names {
         Err(error) if error.is_outage() => Err(failure(error)),
         // A key may allow only the databases' own streams. Nothing is left out then.
-        Err(_) => Ok(BTreeSet::new()),
+        names => Ok(names.unwrap_or_default()),
     }
 }
 

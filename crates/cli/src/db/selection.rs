@@ -12,9 +12,9 @@ use highwater_client::Nodes;
 use highwater_client::code::{Code, Coded as _};
 use highwater_protect::files::{PathKind, Selector, Stored};
 use highwater_protect::record::{self, FILES};
-use highwater_sqlite::capture::{DirectoryAccess, Options, WriterRecord, key_flag, quoted};
+use highwater_sqlite::capture::{DirectoryAccess, Options, StreamEnd, WriterRecord, key_flag, quoted};
 use percent_encoding::percent_decode_str;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
@@ -89,8 +89,8 @@ pub(super) struct Selection {
     pub at: Option<Millis>,
     /// The members of which nothing can be read.
     pub lost: BTreeSet<String>,
-    /// The names that are left out, because the program has renamed their databases.
-    pub old_names: BTreeSet<String>,
+    /// Without a time, the names whose databases the program has renamed, and where their streams end.
+    pub old_names: BTreeMap<String, StreamEnd>,
     /// The time is that of the last state without a pending file.
     pub is_last_whole: bool,
     pub uploads: Uploads,
@@ -127,7 +127,7 @@ impl Selection {
             files: None,
             at,
             lost: whole::check_record(url, &record, &listed, nodes)?,
-            old_names: BTreeSet::new(),
+            old_names: BTreeMap::new(),
             is_last_whole: false,
             uploads: Uploads::default(),
             doubt: None,
@@ -257,12 +257,17 @@ impl Selection {
             let last = last_commits::read(url, nodes)?;
             below.databases.retain(|(name, _)| !files.stays_deleted(name, &last));
         }
-        for name in renamed::old_names(url, *at, nodes)? {
+        let vacant = if at.is_some() {
+            renamed::old_names(url, *at, nodes)?
+        } else {
+            *old_names = renamed::vacant_now(url, nodes)?;
+            old_names.keys().cloned().collect()
+        };
+        for name in vacant {
             // `--only` can still ask for it by name.
             if *only != Selector::Path(PathBuf::from(&name)) && only.matches(&name) {
                 eprintln!("highwater: {name} is left out, because the program has renamed it");
                 below.databases.retain(|(other, _)| *other != name);
-                old_names.insert(name);
             }
         }
         // A description can download as much as the restore itself.

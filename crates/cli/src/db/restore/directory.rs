@@ -112,10 +112,10 @@ pub(super) fn restore(
             }
         }
     }
-    // A catalog has its own rule, and a program may be using the files of a target that was not empty.
-    if at.is_none() && stored.is_none() && !was_in_use && failed == 0 {
+    // A catalog has its own rule.
+    if at.is_none() && stored.is_none() && failed == 0 {
         let target = Target { url, nodes, members: &members, file_of: &file_of, left_out: &old_names };
-        for (name, change) in target.catch_up(&restored_commits, |name| only.matches(name) && !lost.contains(name)) {
+        for (name, change) in target.catch_up(restored_commits, |name| only.matches(name) && !lost.contains(name)) {
             match change {
                 Change::Holds(commit) => drop(results.insert(name.clone(), show(&file_of(&name), commit))),
                 Change::Renamed => {
@@ -130,7 +130,6 @@ pub(super) fn restore(
         }
     }
     let count = selected.len().max(results.len());
-    let results = Vec::from_iter(results.into_values());
     let databases = selected.iter().filter(|(_, database)| existed(database, at));
     let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
     if is_whole_root && stored.as_ref().is_some_and(|stored| stored.list(&only).next().is_some()) {
@@ -141,7 +140,7 @@ pub(super) fn restore(
     }
     let mut others = Vec::new();
     if was_in_use && wanted.is_everything() {
-        others = other_paths::find(root, databases.iter().map(Path::new).chain(stored.iter().flat_map(Stored::paths)));
+        others = other_paths::find(root, results.keys().map(Path::new).chain(stored.iter().flat_map(Stored::paths)));
     }
     let report = stored.map(|stored| stored.restore_selected(root, &only, &databases)).transpose().map_err(failure)?;
     // It has removed the unfinished downloads of an earlier restore.
@@ -157,6 +156,7 @@ pub(super) fn restore(
         other_paths::warn(root, &others);
     }
     let unfinished = uploads.report_unfinished(&selected);
+    let results = Vec::from_iter(results.into_values());
     let mut page = json!({ "databases": results, "lost": lost, "unfinished": unfinished, "at": times::show(at) });
     if let Some(report) = &report {
         files::print_problems(report);

@@ -32,6 +32,8 @@ pub(super) struct Commit {
     pub time: Option<Millis>,
     /// Where its stream ended before the download.
     pub end: Option<StreamEnd>,
+    /// The target had that file already.
+    pub was_there: bool,
 }
 
 impl<'a> Members<'a> {
@@ -64,7 +66,7 @@ impl<'a> Members<'a> {
             return Err(exit::coded(Code::InUse, format!("{} is open in a program; stop that first", file.display())));
         }
         if let Some(commit) = self.restored_before(url, file, mode) {
-            return Ok(commit);
+            return Ok(Commit { was_there: true, ..commit });
         }
         let privacy = read_privacy_and_head(url, file, self.nodes.cloned())?;
         let parent = file.parent().unwrap_or(&self.root);
@@ -87,7 +89,7 @@ impl<'a> Members<'a> {
             whole::hand_over(url, error, self.nodes);
         }
         let (restored, time) = restored?;
-        Ok(Commit { number: restored.lsn, time, end: end.ok().flatten() })
+        Ok(Commit { number: restored.lsn, time, end: end.ok().flatten(), was_there: false })
     }
 
     /// The commit, if an earlier restore has written exactly what this one would. It finishes that one.

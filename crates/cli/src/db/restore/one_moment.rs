@@ -6,17 +6,22 @@
 use super::members::{Commit, Members};
 use crate::db::names::stream_url;
 use crate::db::selection::existed;
-use crate::db::{files, holder, list, renamed};
-use anyhow::Result;
+use crate::db::{captured, files, holder, list, renamed};
+use anyhow::{Result, bail, ensure};
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_parallel::Jobs;
+use highwater_sqlite::capture::{StreamEnd, is_open};
 use highwater_sqlite::restore::RestoreMode;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
 const THREADS_MAX: usize = 16;
+/// One is enough, unless a wrong clock has dated a commit later than those that are made meanwhile.
+const PASSES_MAX: usize = 3;
+
+type Restored = BTreeMap<String, Commit>;
 
 /// Where the directory at `url` has been restored.
 pub(super) struct Target<'a> {
@@ -24,8 +29,8 @@ pub(super) struct Target<'a> {
     pub nodes: Option<&'a Nodes>,
     pub members: &'a Members<'a>,
     pub file_of: &'a dyn Fn(&str) -> PathBuf,
-    /// The names that were vacant after a rename when the restore began.
-    pub left_out: &'a BTreeSet<String>,
+    /// The names that were vacant after a rename when the restore began, and where their streams ended.
+    pub left_out: &'a BTreeMap<String, StreamEnd>,
 }
 
 pub(super) enum Change {
@@ -37,88 +42,131 @@ pub(super) enum Change {
 }
 
 impl Target<'_> {
-    /// Returns the files that have changed.
-    pub fn catch_up(
-        &self,
-        restored: &BTreeMap<String, Commit>,
-        is_wanted: impl Fn(&str) -> bool,
-    ) -> Vec<(String, Change)> {
-        self.try_catch_up(restored, is_wanted).unwrap_or_else(|error| {
+    /// Returns the changes of the files, in their order.
+    pub fn catch_up(&self, restored: Restored, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, Change)> {
+        let mut changes = Vec::new();
+        if let Err(error) = self.repeat_passes(restored, &is_wanted, &mut changes) {
             eprintln!(
-                "highwater: warning: if {} was written during this restore, its databases can be of different moments, and \
-                 can lack rows that the program has moved between them: {error:#}",
+                "highwater: warning: the restored databases of {} can be of different moments, and can lack rows that the \
+                 program has moved between them: {error:#}. For the state of one moment, restore into an empty directory \
+                 with --at '1s ago'",
                 self.url
             );
-            Vec::new()
-        })
+        }
+        changes
     }
 
-    /// After an error, no file has changed.
-    fn try_catch_up(
+    fn repeat_passes(
         &self,
-        restored: &BTreeMap<String, Commit>,
-        is_wanted: impl Fn(&str) -> bool,
-    ) -> Result<Vec<(String, Change)>> {
-        let Some(time) = restored.values().filter_map(|commit| commit.time).max() else { return Ok(Vec::new()) };
-        let mut behind = self.find_behind(restored, time)?;
-        // A name that is a restored database's folder, or inside one, has been left out for that.
-        let clashes =
-            |name: &Path| restored.keys().any(|other| name.starts_with(other) || Path::new(other).starts_with(name));
-        let mut new = list::below(self.url, self.nodes.cloned())?.databases;
-        new.retain(|(name, _)| !restored.contains_key(name) && is_wanted(name) && !clashes(Path::new(name)));
-        // Their renames may have been recorded after that time.
-        if new.iter().any(|(name, _)| self.left_out.contains(name)) {
-            let vacant = renamed::old_names(self.url, None, self.nodes)?;
-            new.retain(|(name, _)| !(self.left_out.contains(name) && vacant.contains(name)));
-        }
-        if behind.is_empty() && new.is_empty() {
-            return Ok(Vec::new());
-        }
-        let old_names = renamed::old_names(self.url, Some(time), self.nodes)?;
-        new.retain(|(name, _)| !old_names.contains(name));
-        holder::of(self.url, self.nodes).describe(&mut new);
-        behind.extend(new.into_iter().filter(|(_, database)| existed(database, Some(time))).map(|(name, _)| name));
-        let mut changes = Vec::new();
-        for name in behind.into_iter().filter(|name| !old_names.contains(name)) {
-            let before = restored.get(&name).map(|commit| commit.number);
-            match self.restore_at(&name, time, before) {
-                Ok(commit) if before == Some(commit) => {}
-                Ok(commit) => changes.push((name, Change::Holds(commit))),
-                Err(error) => changes.push((name, Change::Failed(error))),
+        mut restored: Restored,
+        is_wanted: &dyn Fn(&str) -> bool,
+        changes: &mut Vec<(String, Change)>,
+    ) -> Result<()> {
+        let Some(time) = restored.values().filter_map(|commit| commit.time).max() else { return Ok(()) };
+        for _ in 0..PASSES_MAX {
+            let behind = self.find_behind(&restored, time)?;
+            let new = self.find_new(&restored, time, is_wanted)?;
+            if behind.is_empty() && new.is_empty() {
+                return Ok(());
+            }
+            let old_names = renamed::old_names(self.url, Some(time), self.nodes)?;
+            let changed_before = changes.len();
+            for name in behind.into_iter().filter(|name| !old_names.contains(name)).chain(new) {
+                ensure!(
+                    self.may_replace(&name, &restored),
+                    "{name} has changed meanwhile, and the target's file is kept"
+                );
+                let before = restored.get(&name).map(|commit| commit.number);
+                match self.restore_at(&name, time, before) {
+                    Ok(commit) => {
+                        changes.extend(
+                            (before != Some(commit.number)).then(|| (name.clone(), Change::Holds(commit.number))),
+                        );
+                        restored.insert(name, commit);
+                    }
+                    Err(error) => {
+                        changes.push((name, Change::Failed(error)));
+                        return Ok(());
+                    }
+                }
+            }
+            // Last, because an old name may have the only copy until its new one is here.
+            for name in old_names.into_iter().filter(|name| !self.left_out.contains_key(name)) {
+                if restored.contains_key(&name) && self.may_replace(&name, &restored) {
+                    fs::remove_file((self.file_of)(&name))?;
+                    restored.remove(&name);
+                    changes.push((name, Change::Renamed));
+                }
+            }
+            if changes.len() == changed_before {
+                return Ok(());
             }
         }
-        // An old name may have the only copy until its new one is here.
-        if changes.iter().all(|(_, change)| matches!(change, Change::Holds(_))) {
-            let is_removed =
-                |name: &String| restored.contains_key(name) && fs::remove_file((self.file_of)(name)).is_ok();
-            changes.extend(old_names.into_iter().filter(is_removed).map(|name| (name, Change::Renamed)));
-        }
-        Ok(changes)
+        bail!("they keep getting commits that are dated before the newest one")
+    }
+
+    /// A restore replaces only what it has written itself, and no file that a program may be using.
+    fn may_replace(&self, name: &str, restored: &Restored) -> bool {
+        let file = (self.file_of)(name);
+        let is_own = restored.get(name).is_some_and(|commit| !commit.was_there);
+        !captured::is_captured(&file) && (!file.exists() || (is_own && !is_open(&file)))
+    }
+
+    fn was_last_at(&self, name: &str, end: StreamEnd, time: Millis) -> Result<bool> {
+        Ok(end.was_last_at(&stream_url(self.url, name), time, &files::options(self.nodes))?)
     }
 
     /// The restored databases that may have had further commits by `time`.
-    fn find_behind(&self, restored: &BTreeMap<String, Commit>, time: Millis) -> Result<Vec<String>> {
-        let options = files::options(self.nodes);
+    fn find_behind(&self, restored: &Restored, time: Millis) -> Result<Vec<String>> {
+        let (url, options) = (self.url, files::options(self.nodes));
         let earlier = Vec::from_iter(restored.iter().filter(|(_, commit)| commit.time != Some(time)));
         let check = |(name, commit): (&String, &Commit)| {
-            let was_last =
-                commit.end.map_or(Ok(false), |end| end.was_last_at(&stream_url(self.url, name), time, &options));
+            let was_last = commit.end.map_or(Ok(false), |end| end.was_last_at(&stream_url(url, name), time, &options));
             was_last.map(|was_last| (!was_last).then(|| name.clone()))
         };
         Ok(Jobs::new(THREADS_MAX, earlier).try_map(check)?.into_iter().flatten().collect())
     }
 
-    /// Returns the commit that `file` then holds, which is no earlier than the `restored` one.
-    fn restore_at(&self, name: &str, time: Millis, restored: Option<u64>) -> Result<u64> {
+    /// The other names that had a database at `time`.
+    fn find_new(&self, restored: &Restored, time: Millis, is_wanted: &dyn Fn(&str) -> bool) -> Result<Vec<String>> {
+        // A name that is a restored database's folder, or inside one, has been left out for that.
+        let clashes =
+            |name: &Path| restored.keys().any(|other| name.starts_with(other) || Path::new(other).starts_with(name));
+        let mut new = list::below(self.url, self.nodes.cloned())?.databases;
+        new.retain(|(name, _)| is_wanted(name) && !clashes(Path::new(name)));
+        if new.is_empty() {
+            return Ok(Vec::new());
+        }
+        let vacant_now = renamed::vacant_now(self.url, self.nodes)?;
+        // Their renames may have been recorded after that time.
+        new.retain(|(name, _)| self.left_out.get(name).is_none_or(|end| vacant_now.get(name) != Some(end)));
+        if new.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut vacant_then = BTreeSet::new();
+        for name in renamed::old_names(self.url, Some(time), self.nodes)? {
+            // A file that returns unchanged adds no commit, so nothing shows since when it has been back.
+            let end = self.left_out.get(&name).filter(|_| !vacant_now.contains_key(&name));
+            if !end.map_or(Ok(false), |end| self.was_last_at(&name, *end, Millis(u64::MAX)))? {
+                vacant_then.insert(name);
+            }
+        }
+        new.retain(|(name, _)| !vacant_then.contains(name));
+        holder::of(self.url, self.nodes).describe(&mut new);
+        Ok(new.into_iter().filter(|(_, database)| existed(database, Some(time))).map(|(name, _)| name).collect())
+    }
+
+    /// Returns the commit that its file then holds, which is no earlier than the `restored` one.
+    fn restore_at(&self, name: &str, time: Millis, restored: Option<u64>) -> Result<Commit> {
         let file = &(self.file_of)(name);
         let replace = |mode| {
-            if restored.is_some() && file.exists() {
+            if file.exists() {
                 fs::remove_file(file)?;
             }
-            Ok(self.members.restore(&stream_url(self.url, name), file, mode)?.number)
+            self.members.restore(&stream_url(self.url, name), file, mode)
         };
         match replace(RestoreMode::At(time)) {
-            Ok(commit) if restored <= Some(commit) => Ok(commit),
+            Ok(commit) if restored <= Some(commit.number) => Ok(commit),
             // A clock that has gone back can make that time end at an earlier commit, or at none.
             _ => replace(RestoreMode::Detached),
         }

@@ -16,24 +16,35 @@ const LAST: &str = "data/z.db";
 
 /// Restores `a.db` with the row 1 and `z.db` with 2 into `copy`. `act` runs between the two.
 fn restore_around(act: impl FnOnce(&Place, &Gated)) -> Place {
+    restore_after(|_, _| (), act)
+}
+
+/// The same after `prepare`, which must leave those two.
+fn restore_after(prepare: impl FnOnce(&Place, &Gated), act: impl FnOnce(&Place, &Gated)) -> Place {
     let place = Place::new(Kind::Server);
     create(&place, FIRST, 1);
     create(&place, LAST, 2);
     std::fs::set_permissions(place.path(FIRST), PermissionsExt::from_mode(0o640)).expect("a file");
     let gated = place.gated("URL data/");
     confirm(&gated);
+    prepare(&place, &gated);
+    // As a new volume has.
+    std::fs::create_dir_all(place.path("copy/lost+found")).expect("a folder");
     let held = || place.link.held_request.lock().expect("no panic");
     *held() = Some(("GET /v1/stream/apps/app/z.db/file-access", false));
-    let page = std::thread::scope(|scope| {
+    let output = std::thread::scope(|scope| {
         let restore = scope.spawn(|| place.run("db restore --json URL copy/"));
         wait_for("the request", || held().filter(|(_, has_come)| *has_come));
         act(&place, &gated);
         confirm(&gated);
         *held() = None;
-        restore.join().expect("no panic").json()
+        restore.join().expect("no panic")
     });
+    assert!(!output.stderr.contains("warning"), "{}", output.stderr);
+    let page = output.json();
     let path = |entry: &Value| entry["path"].as_str().expect("a path").to_owned();
     let listed = Vec::from_iter(page["databases"].as_array().expect("a list").iter().map(path));
+    std::fs::remove_dir(place.path("copy/lost+found")).expect("it is empty");
     let entries = place.path("copy").read_dir().expect("a folder");
     let mut written = Vec::from_iter(entries.map(|entry| text(&entry.expect("an entry").path()).to_owned()));
     written.sort();
@@ -79,4 +90,31 @@ fn database_that_is_renamed_during_a_restore_has_one_name() {
         stock_write(&place.path(LAST), &insert(3));
     });
     assert_eq!(databases(&place, "copy"), ["new.db 1", "z.db 2,3"]);
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rows_that_return_to_a_vacant_name_during_a_restore_are_there() {
+    const STAGED: &str = "data/staged.db";
+    for moves_on in [false, true] {
+        let vacate = |place: &Place, gated: &Gated| {
+            create(place, STAGED, 7);
+            confirm(gated);
+            rename(place, STAGED, LAST);
+            confirm(gated);
+        };
+        let place = restore_after(vacate, |place, gated| {
+            if moves_on {
+                stock_write(&place.path(LAST), &insert(8));
+            }
+            rename(place, LAST, STAGED);
+            create(place, LAST, 3);
+            confirm(gated);
+            if moves_on {
+                rename(place, STAGED, "data/new.db");
+            }
+        });
+        let staged = if moves_on { "staged.db 7,8" } else { "staged.db 7" };
+        assert_eq!(databases(&place, "copy"), ["a.db 1", staged, "z.db 3"]);
+    }
 }

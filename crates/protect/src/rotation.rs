@@ -121,7 +121,10 @@ impl Order {
             return Some(0);
         }
         let moved = self.chain(name).into_iter().map_while(|name| bytes(upload(name)));
-        let arrived = awaited.into_iter().flatten().flatten().chain(self.older_than(name)).map(|name| upload(name));
+        // An arrival can turn out to continue a stream, and then follows the moves from its name.
+        let is_first = |arrival: &&String| self.chain(arrival).iter().all(|moved| *moved != name);
+        let arrivals = awaited.into_iter().flatten().flatten().filter(is_first);
+        let arrived = arrivals.chain(self.older_than(name)).map(|name| upload(name));
         moved.chain(arrived.filter(|upload| *upload != Upload::Stuck).filter_map(bytes)).reduce(u64::saturating_add)
     }
 }

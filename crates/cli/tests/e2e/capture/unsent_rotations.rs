@@ -228,3 +228,30 @@ fn new_database_is_set_aside_together_with_a_copy_of_the_old_one() {
         assert_start_gives(&place, ["app.db 1", "archive.db 9,2"]);
     }
 }
+
+/// Regression: the file under its first name again and its successor waited for each other, and no response passed.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn file_that_is_rotated_back_to_its_name_after_a_restart_in_the_outage_is_sent() {
+    let mut place = Place::new(Kind::Server);
+    for (name, row) in [(LIVE, 1), (ARCHIVE, 2), ("data/other.db", 3)] {
+        create(&place, name, row);
+    }
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    rename(&place, ARCHIVE, LIVE);
+    gated.capture.wait_for("app.db to");
+    wait_for("the end of the old name", || (!place.path("data/archive.db-capture").exists()).then_some(()));
+    drop(gated);
+    let mut gated = place.gated("URL data/");
+    unseen(&gated, || {
+        rename(&place, LIVE, ARCHIVE);
+        create(&place, LIVE, 4);
+    });
+    gated.capture.wait_for("archive.db to");
+    place.set_down(false);
+    confirm(&gated);
+    place.run("db restore URL copy/").ok();
+    assert_eq!(databases(&place, "copy"), ["app.db 4", "archive.db 2", "other.db 3"]);
+}

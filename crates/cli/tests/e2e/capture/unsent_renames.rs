@@ -200,3 +200,34 @@ fn staging_name_stays_away_if_its_file_is_replaced_again_before_it_is_sent() {
         }
     }
 }
+
+/// Regression: the start took what was left of that name for the damaged copy of a database, and refused to run.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn name_that_a_database_has_passed_through_in_an_outage_does_not_fail_a_start() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, "data/other.db", 1);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    // The first one leaves an empty stream, and the second one the start of a mirror.
+    let pass_through = |place: &mut Place, name: &str, row| {
+        place.set_down(true);
+        create(place, STAGED, row);
+        wait_for("the mirror", || place.path("data/staged.db-capture/mirror").exists().then_some(()));
+        rename(place, STAGED, name);
+        wait_for("the new name", || gated.capture.log().contains(&format!("{name} to")).then_some(()));
+    };
+    pass_through(&mut place, "data/first.db", 4);
+    place.set_down(false);
+    confirm(&gated);
+    wait_for("the first end", || (!place.path("data/staged.db-capture").exists()).then_some(()));
+    pass_through(&mut place, LIVE, 2);
+    drop(gated);
+    place.set_down(false);
+    place.run("protect URL data/ -- true").ok();
+    create(&place, STAGED, 3);
+    for folder in ["data", "new"] {
+        place.run(&format!("protect URL {folder}/ -- true")).ok();
+        assert_eq!(databases(&place, folder), ["app.db 2", "first.db 4", "other.db 1", "staged.db 3"], "{folder}");
+    }
+}

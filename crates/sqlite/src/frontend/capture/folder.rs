@@ -27,6 +27,8 @@ pub(super) fn remove_unused_mirror(context: &Context) {
 fn remove_except(context: &Context, kept: &[&str]) -> io::Result<()> {
     // First, because a start after a kill would take a part of the mirror for a damaged one.
     if_found(fs::remove_file(&context.mirror.meta))?;
+    // At once, because without that it passes for the damaged copy of a database that no stream has.
+    drop(fs::remove_file(&context.mirror.database));
     for entry in fs::read_dir(&context.folder)? {
         let entry = entry?;
         let name = entry.file_name();

@@ -258,7 +258,7 @@ impl Start<'_> {
             survey.mirror = if has_twin { MirrorState::Repairable } else { MirrorState::Damaged };
         } else if has_mirror {
             self.catch_up(&mut survey)?;
-        } else if context.mirror.database.exists() && context.is_source_empty() {
+        } else if context.mirror.database.exists() && context.is_source_empty() && !is_unfinished_mirror(context) {
             // Without `meta` it cannot be used, but it may be the only copy of its last commits.
             survey.mirror = MirrorState::Damaged;
         }
@@ -448,4 +448,10 @@ impl Start<'_> {
             (other, ..) => unreachable!("{other:?} does not fit the survey"),
         }
     }
+}
+
+/// Whether a member of a directory has left before its mirror was bound, as in an outage. That has had no commit.
+fn is_unfinished_mirror(context: &Context) -> bool {
+    let was_never_bound = || State::load(context).is_ok_and(|state| state.source.is_some() && state.lineage.is_none());
+    context.root().is_some() && !context.mirror.folder.exists() && was_never_bound()
 }

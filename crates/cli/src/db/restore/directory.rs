@@ -57,10 +57,6 @@ pub(super) fn restore(
     let (mut results, mut restored_commits) = (BTreeMap::new(), BTreeMap::new());
     let absolute_root = std::path::absolute(root)?;
     let file_of = |name: &str| absolute_root.join(only.destination(name.as_ref()).unwrap_or_default());
-    let show_failure = |name: &str, error: &anyhow::Error| {
-        eprintln!("highwater: {name}: {error:#}");
-        crate::db::directory::error_json(&file_of(name), error)
-    };
     let show = |file: &Path, commit: u64| {
         if !json {
             println!("{} holds commit {commit}", file.display());
@@ -107,7 +103,8 @@ pub(super) fn restore(
             }
             Err(error) => {
                 commits.leave_out(name);
-                results.insert(name.clone(), show_failure(name, &error));
+                eprintln!("highwater: {name}: {error:#}");
+                results.insert(name.clone(), crate::db::directory::error_json(&file, &error));
                 failed += 1;
             }
         }
@@ -122,14 +119,9 @@ pub(super) fn restore(
                     eprintln!("highwater: {name} is removed again, because the program has renamed it meanwhile");
                     results.remove(&name);
                 }
-                Change::Failed(error) => {
-                    results.insert(name.clone(), show_failure(&name, &error));
-                    failed += 1;
-                }
             }
         }
     }
-    let count = selected.len().max(results.len());
     let databases = selected.iter().filter(|(_, database)| existed(database, at));
     let databases = Vec::from_iter(databases.map(|(name, _)| name.as_str()));
     if is_whole_root && stored.as_ref().is_some_and(|stored| stored.list(&only).next().is_some()) {
@@ -194,7 +186,7 @@ pub(super) fn restore(
     }
     let report = report.unwrap_or_default();
     let lacking = BTreeSet::from_iter(report.problems.keys().chain(&report.pending).chain(report.incomplete.keys()));
-    match (failed, count) {
+    match (failed, selected.len()) {
         _ if has_nothing && !unfinished.is_empty() => Err(exit::coded(Code::Empty, "nothing was restored")),
         _ if is_not_found => Err(wanted.not_found(url, at)),
         (0, _) if !lacking.is_empty() => {

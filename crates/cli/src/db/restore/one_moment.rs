@@ -7,7 +7,7 @@ use super::members::{Commit, Members};
 use crate::db::names::stream_url;
 use crate::db::selection::existed;
 use crate::db::{captured, files, holder, list, renamed};
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use highwater_base::Millis;
 use highwater_client::Nodes;
 use highwater_parallel::Jobs;
@@ -37,8 +37,6 @@ pub(super) enum Change {
     Holds(u64),
     /// The file is removed.
     Renamed,
-    /// The file may be missing.
-    Failed(anyhow::Error),
 }
 
 impl Target<'_> {
@@ -77,18 +75,11 @@ impl Target<'_> {
                     "{name} has changed meanwhile, and the target's file is kept"
                 );
                 let before = restored.get(&name).map(|commit| commit.number);
-                match self.restore_at(&name, time, before) {
-                    Ok(commit) => {
-                        changes.extend(
-                            (before != Some(commit.number)).then(|| (name.clone(), Change::Holds(commit.number))),
-                        );
-                        restored.insert(name, commit);
-                    }
-                    Err(error) => {
-                        changes.push((name, Change::Failed(error)));
-                        return Ok(());
-                    }
+                let commit = self.restore_at(&name, time, before).with_context(|| format!("cannot catch {name} up"))?;
+                if before != Some(commit.number) {
+                    changes.push((name.clone(), Change::Holds(commit.number)));
                 }
+                restored.insert(name, commit);
             }
             // Last, because an old name may have the only copy until its new one is here.
             for name in old_names.into_iter().filter(|name| !self.left_out.contains_key(name)) {
@@ -156,19 +147,18 @@ impl Target<'_> {
         Ok(new.into_iter().filter(|(_, database)| existed(database, Some(time))).map(|(name, _)| name).collect())
     }
 
-    /// Returns the commit that its file then holds, which is no earlier than the `restored` one.
+    /// Returns the commit that its file then holds. After an error, the file still has the `restored` one.
     fn restore_at(&self, name: &str, time: Millis, restored: Option<u64>) -> Result<Commit> {
-        let file = &(self.file_of)(name);
-        let replace = |mode| {
-            if file.exists() {
-                fs::remove_file(file)?;
-            }
-            self.members.restore(&stream_url(self.url, name), file, mode)
-        };
-        match replace(RestoreMode::At(time)) {
-            Ok(commit) if restored <= Some(commit.number) => Ok(commit),
-            // A clock that has gone back can make that time end at an earlier commit, or at none.
-            _ => replace(RestoreMode::Detached),
-        }
+        let file = (self.file_of)(name);
+        let restore = |file: &Path| self.members.restore(&stream_url(self.url, name), file, RestoreMode::At(time));
+        let Some(restored) = restored else { return restore(&file) };
+        let folder = file.parent().context("it has no folder")?;
+        let scratch = tempfile::Builder::new().prefix(".highwater-restoring-").tempdir_in(folder)?;
+        let copy = scratch.path().join("copy.db");
+        let commit = restore(&copy)?;
+        ensure!(commit.number >= restored, "its writer's clock has gone back");
+        fs::rename(copy, &file)?;
+        fs::File::open(folder)?.sync_all()?;
+        Ok(commit)
     }
 }

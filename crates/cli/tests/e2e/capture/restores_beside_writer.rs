@@ -118,3 +118,31 @@ fn rows_that_return_to_a_vacant_name_during_a_restore_are_there() {
         assert_eq!(databases(&place, "copy"), ["a.db 1", staged, "z.db 3"]);
     }
 }
+
+/// Regression: it removed the file that it had restored, and exited with 6.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn failure_of_the_second_download_keeps_the_first_and_warns() {
+    let place = Place::new(Kind::Server);
+    create(&place, FIRST, 1);
+    create(&place, LAST, 2);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    let hold = |request| *place.link.held_request.lock().expect("no panic") = request;
+    hold(Some(("GET /v1/stream/apps/app/z.db/file-access", false)));
+    let output = std::thread::scope(|scope| {
+        let restore = scope.spawn(|| place.run("db restore URL copy/"));
+        wait_for("the request", || place.link.held_request.lock().unwrap().filter(|(_, has_come)| *has_come));
+        for file in [FIRST, LAST] {
+            stock_write(&place.path(file), &insert(3));
+            confirm(&gated);
+        }
+        drop(gated);
+        // The check of its stream still passes.
+        *place.link.refused_request.lock().unwrap() = Some("GET /v1/stream/apps/app/a.db/");
+        hold(None);
+        restore.join().expect("no panic")
+    });
+    output.fails(0, &["different moments"]);
+    assert_eq!(databases(&place, "copy"), ["a.db 1", "z.db 2,3"]);
+}

@@ -47,6 +47,8 @@ pub(super) struct Journal {
     pub is_closed: bool,
     /// Its writer may have died: the database was closed since its last write, or an earlier writer has closed this file.
     may_be_abandoned: bool,
+    /// The database was written after it, as in a transaction that ends by deleting it rather than by clearing it.
+    precedes_last_write: bool,
     /// The change counter cannot show a reuse of this journal, because its earlier value is not certain.
     /// The doubt ends once its first transaction's nonce is known.
     is_in_doubt: bool,
@@ -64,6 +66,7 @@ impl Journal {
     /// Only a transaction that spills, or a further one, writes the journal after the database file.
     pub fn note_write(&mut self, state: &mut State) {
         self.may_be_abandoned |= self.is_closed;
+        self.precedes_last_write = false;
         if self.has_written && self.is_in_doubt {
             state.miss();
         }
@@ -119,12 +122,15 @@ impl Journal {
 
     pub fn note_database_write(&mut self) {
         self.may_be_abandoned = self.is_closed;
+        self.precedes_last_write = true;
     }
 
     /// Whether the database file is certain to need this deleted journal no more. A writer closes it and then deletes it,
-    /// while it keeps the database open.
-    pub fn has_ended_whole(&self, sees_closes: bool) -> io::Result<bool> {
-        let is_orderly = sees_closes && !self.may_be_abandoned;
+    /// while it keeps the database open. `precedes_deletion` says that the database has been deleted since.
+    pub fn has_ended_whole(&self, sees_closes: bool, precedes_deletion: bool) -> io::Result<bool> {
+        // The next transaction may have opened a cleared journal just before both were deleted. Its writes cause no event.
+        let may_be_reused = precedes_deletion && (!self.precedes_last_write || self.usage == Use::Kept);
+        let is_orderly = sees_closes && !self.may_be_abandoned && !may_be_reused;
         Ok(self.is_closed && (is_orderly || !self.may_be_needed()?))
     }
 

@@ -350,6 +350,10 @@ impl Reader {
                 None => self.apply(event)?,
                 Some(_) => self.apply_after_end(event)?,
             }
+            // The writes so far may be those of a copy, which can bring any header.
+            if ends_copy && self.state.needs_scan() {
+                self.unlocked_header = None;
+            }
             if is_new_database && self.state.ending().is_some() {
                 self.note_successor();
             }
@@ -517,7 +521,8 @@ impl Reader {
         let Some(journal) = self.journal.take() else { return Ok(()) };
         self.journal_deletions += 1;
         let sees_closes = self.state.ending().is_none() || self.files.watches_inode(self.database.id());
-        if !journal.has_ended_whole(sees_closes)? {
+        let precedes_deletion = self.state.ending().is_none() && self.database.is_deleted();
+        if !journal.has_ended_whole(sees_closes, precedes_deletion)? {
             self.state.change(&Changes::torn());
         }
         let Some(mut changes) = journal.end(self.counter)? else { return Ok(()) };

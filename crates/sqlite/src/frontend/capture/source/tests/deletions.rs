@@ -98,6 +98,13 @@ fn transaction_that_outlasts_a_deletion_is_stored_at_its_end() {
     }
 }
 
+/// Regression: the journal passed for that of the last commit, and a part of the next transaction was stored.
+#[test]
+fn writer_that_is_killed_with_a_deleted_journal_which_it_had_kept_gives_no_state() {
+    use Mode::*;
+    simulate_deletion(10_048, &[Truncate, Persist, Delete, Exclusive, Memory]);
+}
+
 #[test]
 fn wal_that_the_next_file_of_that_name_can_have_used_is_not_read() {
     let mut run = Run::new(1, Mode::Wal);

@@ -432,6 +432,32 @@ fn write_whose_event_is_late_is_not_stored_after_a_stall() {
     simulate(6_327, &[Mode::DotLockedMemory, Mode::Delete]);
 }
 
+/// Regression: the copy's writes had passed for those of a journal, so the transaction counted as the only writer.
+#[test]
+fn transaction_without_a_journal_hides_no_copy_that_has_brought_the_same_header() {
+    let mut run = Run::new(1, Mode::Persist);
+    run.act(&[Action::Commit, Action::Close]);
+    run.confirm();
+    {
+        let world = &mut *run.kernel.world();
+        let last_page = world.disk.bytes(Part::Database).len() - PAGE;
+        let copy = [
+            Step::Write(Part::Database, last_page, vec![7; PAGE]),
+            Step::Report(Event::Closed(Part::Database)),
+            Step::Remove(Part::Journal),
+        ];
+        world.program.steps.extend(copy);
+        world.run_until(|_| false);
+    }
+    run.act(&[Action::Open(Mode::Memory)]);
+    let shared = crate::frontend::capture::platform::os::SHARED;
+    run.kernel.world().disk.inode(Part::Database).locks.insert(shared.start, Access::Exclusive);
+    run.kernel.world().disk.report(Event::Written(Part::Database));
+    run.source.reader().poll(Depth::Thorough).unwrap();
+    assert!(!run.source.has_only_uncommitted_writes().unwrap());
+    simulate(9_260, &[Mode::Delete, Mode::Truncate, Mode::Persist, Mode::Exclusive, Mode::Memory]);
+}
+
 /// Regression: without events, the lock of a recovery passed for that of a writer, whose commit can wait.
 #[test]
 fn commit_of_a_killed_writer_is_seen_during_its_recovery() {

@@ -21,6 +21,9 @@ const THREADS_MAX: usize = 16;
 /// One is enough, unless a wrong clock has dated a commit later than those that are made meanwhile.
 const PASSES_MAX: usize = 3;
 
+/// The folder beside a file in which its second download is made.
+const SCRATCH: &str = ".highwater-restoring-again";
+
 type Restored = BTreeMap<String, Commit>;
 
 /// Where the directory at `url` has been restored.
@@ -43,6 +46,10 @@ impl Target<'_> {
     /// Returns the changes of the files, in their order.
     pub fn catch_up(&self, restored: Restored, is_wanted: impl Fn(&str) -> bool) -> Vec<(String, Change)> {
         let mut changes = Vec::new();
+        // A killed restore may have left one, whose copy `protect` would take for a database.
+        for scratch in BTreeSet::from_iter(restored.keys().map(|name| (self.file_of)(name).with_file_name(SCRATCH))) {
+            drop(fs::remove_dir_all(scratch));
+        }
         if let Err(error) = self.repeat_passes(restored, &is_wanted, &mut changes) {
             eprintln!(
                 "highwater: warning: the restored databases of {} can be of different moments, and can lack rows that the \
@@ -153,7 +160,7 @@ impl Target<'_> {
         let restore = |file: &Path| self.members.restore(&stream_url(self.url, name), file, RestoreMode::At(time));
         let Some(restored) = restored else { return restore(&file) };
         let folder = file.parent().context("it has no folder")?;
-        let scratch = tempfile::Builder::new().prefix(".highwater-restoring-").tempdir_in(folder)?;
+        let scratch = tempfile::Builder::new().prefix(SCRATCH).rand_bytes(0).tempdir_in(folder)?;
         let copy = scratch.path().join("copy.db");
         let commit = restore(&copy)?;
         ensure!(commit.number >= restored, "its writer's clock has gone back");

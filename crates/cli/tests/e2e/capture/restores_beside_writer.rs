@@ -146,3 +146,15 @@ fn failure_of_the_second_download_keeps_the_first_and_warns() {
     output.fails(0, &["different moments"]);
     assert_eq!(databases(&place, "copy"), ["a.db 1", "z.db 2,3"]);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn repeated_restore_removes_the_second_download_of_a_killed_one() {
+    let place = Place::new(Kind::Folder);
+    create(&place, FIRST, 1);
+    place.run("protect URL data/ -- true").ok();
+    place.run("db restore URL copy/").ok();
+    create(&place, "copy/.highwater-restoring-again/copy.db", 2);
+    place.run("db restore URL copy/").ok();
+    assert_eq!(place.path("copy").read_dir().expect("a folder").count(), 1);
+}

@@ -4,7 +4,7 @@ use crate::driver::{Driver, Host as _};
 use crate::error::{Error, Result};
 use crate::files::{HANDOVER_SILENCE, Members, Membership, Running};
 use crate::links::Links;
-use crate::machine::{Decision, Input, Member, Origin, TICK_MS};
+use crate::machine::{Decision, Input, Member, Origin, Round, TICK_MS};
 use crate::member::successors::{self, Root};
 use crate::member::{Database, Launcher, Registry};
 use crate::ownership::Ownership;
@@ -439,14 +439,27 @@ impl Captures {
                     }
                     Input::Replicated(round, failed)
                 }
-                Decision::AwaitOwnership(round, oldest) => {
-                    let is_owner = self.check_last_start(timeout)
-                        && oldest.is_none_or(|member| member.handle.capture.confirm_ownership(timeout));
-                    // A renamed database is a new one too, and the response confirms that its old name is gone.
-                    let is_recorded = is_owner && self.record_renames(timeout).is_ok();
-                    Input::Owned(round, is_recorded)
-                }
+                Decision::AwaitOwnership(round, oldest) => self.check_ownership(round, oldest, timeout),
             };
+        }
+    }
+
+    fn check_ownership(
+        &self,
+        round: Round,
+        oldest: Option<Member<Arc<Database>>>,
+        timeout: Duration,
+    ) -> Input<Arc<Database>> {
+        if !self.check_last_start(timeout) {
+            return Input::Owned(round, false);
+        }
+        match oldest.filter(|member| !member.handle.capture.confirm_ownership(timeout)) {
+            Some(member) if !member.handle.capture.has_left() => Input::Owned(round, false),
+            // Its capture has ended meanwhile, which says nothing of other machines. After a start in an outage, only
+            // another member can show them.
+            Some(member) if self.registry.listed.get().is_none() => Input::Replicated(round, Some(member)),
+            // A renamed database is a new one too, and the response confirms that its old name is gone.
+            _ => Input::Owned(round, self.record_renames(timeout).is_ok()),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use crate::config::DATABASES_MAX;
 use crate::error::{Error, Result};
-use crate::machine::{Decision, Input, Machine, Member, Origin, Output};
+use crate::machine::{Decision, Input, Machine, Member, Origin, Output, Removal};
 use crate::tree::Tree;
 use crate::tree::files::Files;
 use highwater_client::code::{Code, Coded as _};
@@ -42,8 +42,8 @@ pub(crate) trait Host {
     fn conclude(&mut self, member: &Self::Handle) -> bool;
     /// Whether its stream has a state of its file.
     fn is_stored(&self, member: &Self::Handle) -> bool;
-    /// Whether the file of this removed member may be under another name.
-    fn may_have_moved(&self, member: &Self::Handle) -> bool;
+    /// Where the file of this removed member is, or was when it was deleted. `None` if it may be anywhere.
+    fn last_path(&self, member: &Self::Handle) -> Option<PathBuf>;
     /// Whether even an empty file under the name of this removed member continues its stream.
     fn has_freed_name(&self, _member: &Self::Handle) -> bool {
         false
@@ -61,11 +61,13 @@ pub(crate) struct Driver<F, H: Host> {
     pub machine: Machine<H::Handle>,
     pub tree: Option<Tree<F>>,
     pub host: H,
+    /// The members that this step has removed, and where their files had gone.
+    moved: Vec<(H::Handle, PathBuf)>,
 }
 
 impl<F: Files, H: Host> Driver<F, H> {
     pub fn new(tree: Option<Tree<F>>, host: H) -> Self {
-        Self { machine: Machine::new(tree.is_some()), tree, host }
+        Self { machine: Machine::new(tree.is_some()), tree, host, moved: Vec::new() }
     }
 
     /// Whether a round would be released without a wait.
@@ -80,6 +82,12 @@ impl<F: Files, H: Host> Driver<F, H> {
     ///
     /// Nothing else runs meanwhile, so no round passes a member whose event was read but not yet acted on.
     pub fn step(&mut self, now_ms: u64, input: Input<H::Handle>) -> Decision<H::Handle> {
+        let decision = self.perform_all(now_ms, input);
+        self.moved.clear();
+        decision
+    }
+
+    fn perform_all(&mut self, now_ms: u64, input: Input<H::Handle>) -> Decision<H::Handle> {
         let mut outputs = self.step_machine(now_ms, input);
         outputs.reverse();
         while let Some(output) = outputs.pop() {
@@ -109,7 +117,7 @@ impl<F: Files, H: Host> Driver<F, H> {
     }
 
     fn perform(&mut self, output: Output<H::Handle>) -> Result<Option<Input<H::Handle>>> {
-        let Self { machine, tree, host } = self;
+        let Self { machine, tree, host, moved } = self;
         Ok(match (output, tree) {
             (Output::StopProgram, _) => {
                 host.stop_program();
@@ -149,10 +157,10 @@ impl<F: Files, H: Host> Driver<F, H> {
                 } else {
                     tree.renamed.remove(&member.file);
                 }
-                is_removed.then(|| match member.file {
-                    file if is_renamed => Input::Renamed(file),
-                    file if host.may_have_moved(&member.handle) => Input::Moved(file),
-                    file => Input::Removed(file),
+                is_removed.then(|| {
+                    let last_path = host.last_path(&member.handle);
+                    moved.extend(last_path.clone().filter(|path| *path != member.file).map(|to| (member.handle, to)));
+                    Input::Removed(Removal { file: member.file, last_path, is_rename: is_renamed })
                 })
             }
             (Output::Conclude(Member { id, handle, .. }), _) => {
@@ -178,6 +186,11 @@ impl<F: Files, H: Host> Driver<F, H> {
                 };
                 tree.revisited.insert(file);
                 Some(unstarted)
+            }
+            (Output::Verify, Some(tree)) => {
+                let moved_again = moved.extract_if(.., |(member, to)| host.last_path(member).as_ref() != Some(to));
+                let names = BTreeSet::from_iter(moved_again.map(|(_, to)| to));
+                (tree.is_outrun() || !names.is_empty()).then_some(Input::Outrun(names))
             }
             (Output::Settle(purpose), _) => Some(Input::Settled(purpose)),
             // The watch precedes the capture's last look at its files. So each commit is either in the stream by then,

@@ -8,7 +8,8 @@
 //! - `run`: one run from its start to its end; `config`, `error`, `log`: what the executable passes in and gets back
 //! - `start`: what precedes the program; `starting`: its sign for other commands;
 //!   [`ownership`]: which deployment may claim a URL; [`names`]: a file's stream
-//! - `machine`: the state machine of the members and the gate's rounds; `driver` performs its outputs
+//! - `machine`: the state machine of the members and the gate's rounds; `debts`: whom a round waits for; `driver`
+//!   performs its outputs
 //! - `tree`: the one walker of a directory; `member`: one captured database; `captures`: the driver's threads;
 //!   `renames`: the old names that no start restores; `rotation`: which of two uploads goes first
 //! - [`record`]: a directory's members and unfinished operations; `roster` keeps them current during a run
@@ -34,13 +35,13 @@ mod log;
 mod arrival;
 mod captures;
 mod config;
+mod debts;
 mod descriptors;
 mod driver;
 mod error;
 pub mod files;
 mod finishing;
 mod gate;
-mod generations;
 pub mod inventory;
 mod leftovers;
 mod links;

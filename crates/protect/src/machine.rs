@@ -10,8 +10,8 @@
 //! awake or have left, and, if one of them is new, for proof that no other machine has started.
 
 use crate::config::DATABASES_MAX;
+use crate::debts::{Debts, Whereabouts};
 use crate::error::Error;
-use crate::generations::Generations;
 use highwater_base::planted::{Bug, active};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -64,10 +64,22 @@ pub(crate) struct Changes {
 
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Round {
-    /// How many databases the program had created or renamed when the round chose its members.
+    /// How many databases the program had created or renamed when the round last chose its members.
     created: u64,
-    /// How many members had joined when it first chose them. Those had every commit that precedes its responses.
+    /// The same when it first chose them. It may not have waited for later ones, and so does not confirm them.
+    created_at_start: u64,
+    /// How many members had joined by then. Those had every commit that precedes its responses.
     joined: u64,
+}
+
+/// A member whose file has left its name.
+#[derive(Debug)]
+pub(crate) struct Removal {
+    pub file: PathBuf,
+    /// Where that is, or was when it was deleted. `None` if it may be anywhere.
+    pub last_path: Option<PathBuf>,
+    /// It is captured under a new name, which may have joined long before. A response confirms that the old one is gone.
+    pub is_rename: bool,
 }
 
 /// Why the directory is examined.
@@ -95,12 +107,10 @@ pub(crate) enum Input<H> {
     Owned(Round, bool),
     Joined(PathBuf, Origin, H),
     Examined(Purpose, Changes),
+    /// The program has renamed a file while it was examined. The files of removed members have left these names again.
+    Outrun(BTreeSet<PathBuf>),
     Settled(Purpose),
-    Removed(PathBuf),
-    /// The same for a database that may be under another name.
-    Moved(PathBuf),
-    /// The same for a database that is captured under a new name, which may have joined long before.
-    Renamed(PathBuf),
+    Removed(Removal),
     /// Its database has left its name while it was open, and has had no commit since. It is removed once it is closed.
     Lingers(PathBuf),
     /// The end of the member with this ID is complete. `is_stored` says that its stream has a state of its file.
@@ -133,7 +143,7 @@ pub(crate) enum Output<H> {
         rechecks: bool,
     },
     Wake(Member<H>),
-    /// Results in `Removed`, `Moved` or `Renamed` if its file is gone and closed, or in `Lingers`.
+    /// Results in `Removed` if its file is gone and closed, or in `Lingers`.
     RemoveIfDeleted(Member<H>),
     /// Results in `Concluded` if this member that has left has nothing more to send.
     Conclude(Member<H>),
@@ -141,6 +151,8 @@ pub(crate) enum Output<H> {
     AwaitFolders(BTreeSet<PathBuf>),
     /// Results in `Joined`, `Vanished` or `Postponed`.
     Start(PathBuf),
+    /// Results in `Outrun` if a file that the examination has met may be elsewhere by now.
+    Verify,
     /// Results in `Settled`.
     Settle(Purpose),
     /// Results in `Slept` if it is watched, and the stream has all its commits.
@@ -182,7 +194,7 @@ pub(crate) struct Machine<H> {
     /// The members that have left and are not concluded, the oldest first.
     left: Vec<Member<H>>,
     joined: u64,
-    generations: Generations,
+    debts: Debts,
     /// How many databases the program has created or renamed, and how many of them a response has confirmed.
     created: u64,
     confirmed: u64,
@@ -209,7 +221,7 @@ impl<H: Clone> Machine<H> {
             lingering: BTreeSet::new(),
             left: Vec::new(),
             joined: 0,
-            generations: Generations::default(),
+            debts: Debts::default(),
             created: 0,
             confirmed: 0,
             must_examine_again: false,
@@ -279,29 +291,25 @@ impl<H: Clone> Machine<H> {
             Input::Replicated(round, None) => self.conclude().chain(decide(self.after_replication(round))).collect(),
             Input::Owned(_, false) => decide(Decision::Reset),
             Input::Owned(round, true) => {
-                self.confirmed = self.confirmed.max(round.created);
+                self.confirmed = self.confirmed.max(round.created_at_start);
                 decide(Decision::Release)
             }
             Input::Joined(file, origin, handle) => self.join(file, origin, handle),
             Input::Examined(purpose, changes) => self.apply(purpose, changes),
+            Input::Outrun(names) => {
+                names.iter().for_each(|name| self.debts.lose_track(name));
+                self.must_examine_again = true;
+                Vec::new()
+            }
             Input::Settled(purpose) => self.settle(now_ms, purpose),
-            Input::Removed(file) => self.remove(&file),
-            Input::Moved(file) => {
-                self.generations.note_move();
-                self.remove(&file)
-            }
-            Input::Renamed(file) => {
-                self.created += 1;
-                self.generations.note_move();
-                self.remove(&file)
-            }
+            Input::Removed(removal) => self.remove(removal),
             Input::Lingers(file) => {
                 self.lingering.insert(file);
                 Vec::new()
             }
             Input::Concluded { id, is_stored } => {
-                for member in self.left.extract_if(.., |member| member.id == id).filter(|_| is_stored) {
-                    self.generations.note_stored(member.file, id);
+                for member in self.left.extract_if(.., |member| member.id == id) {
+                    self.debts.note_conclusion(&member.file, id, is_stored);
                 }
                 Vec::new()
             }
@@ -374,7 +382,7 @@ impl<H: Clone> Machine<H> {
         outputs.extend(changes.created.into_iter().map(Output::Start));
         // After the starts, because a successor may take over what the end would remove.
         outputs.extend(self.conclude());
-        outputs.push(Output::Settle(purpose));
+        outputs.extend([Output::Verify, Output::Settle(purpose)]);
         outputs
     }
 
@@ -390,15 +398,20 @@ impl<H: Clone> Machine<H> {
             return self.examine(now_ms, purpose);
         }
         if self.postponed.is_empty() {
-            self.generations.settle(self.joined, |file| self.members.contains_key(file));
+            let ids = self.members.values().map(|member| member.id);
+            self.debts.settle(|file| self.members.get(file).map(|member| member.id), ids);
         }
         match purpose {
             Purpose::Tick => self.tick(now_ms),
             Purpose::Retry { id, file, .. } if self.is_member(id, &file) => decide(Decision::Reset),
             Purpose::Round | Purpose::Retry { .. } if !self.postponed.is_empty() => decide(Decision::AwaitSpace),
             // Of a database that the program has deleted meanwhile, only the commits that were logged are awaited.
-            Purpose::Round => self.await_replication(self.joined),
-            Purpose::Retry { round, .. } => self.await_replication(round.joined),
+            Purpose::Round => self.await_replication(Round {
+                created: self.created,
+                created_at_start: self.created,
+                joined: self.joined,
+            }),
+            Purpose::Retry { round, .. } => self.await_replication(Round { created: self.created, ..round }),
             Purpose::Close => {
                 self.has_ended = true;
                 // No stream has the commits of a database that has never joined.
@@ -407,10 +420,9 @@ impl<H: Clone> Machine<H> {
         }
     }
 
-    fn await_replication(&self, joined: u64) -> Vec<Output<H>> {
-        let is_needed = |member: &&Member<H>| !self.generations.has_stored_since(&member.file, joined);
-        let awaited = self.left.iter().chain(self.awake()).filter(is_needed).cloned().collect();
-        decide(Decision::AwaitReplication(Round { created: self.created, joined }, awaited))
+    fn await_replication(&self, round: Round) -> Vec<Output<H>> {
+        let awaited = self.awake().filter(|member| self.debts.is_awaited(&member.file, member.id, round.joined));
+        decide(Decision::AwaitReplication(round, self.left.iter().chain(awaited).cloned().collect()))
     }
 
     /// A machine that has taken the directory over cannot have claimed a new database, and would run without it.
@@ -464,11 +476,18 @@ impl<H: Clone> Machine<H> {
         Vec::new()
     }
 
-    fn remove(&mut self, file: &PathBuf) -> Vec<Output<H>> {
-        let was_awake = self.awake.remove(file);
-        assert!(was_awake, "a deletion wakes its member");
-        self.left.extend(self.members.remove(file).map(|member| Member { has_left: true, ..member }));
-        self.stopped.remove(file);
+    fn remove(&mut self, Removal { file, last_path, is_rename }: Removal) -> Vec<Output<H>> {
+        let was_awake = self.awake.remove(&file);
+        let member = self.members.remove(&file).filter(|_| was_awake).expect("a deletion wakes its member");
+        let whereabouts = match last_path {
+            None => Whereabouts::Unknown,
+            Some(path) if path == file => Whereabouts::SameName,
+            Some(to) => Whereabouts::Moved { after: self.members.get(&to).map_or(self.joined, |it| it.id), to },
+        };
+        self.debts.note_removal(&file, member.id, whereabouts);
+        self.left.push(Member { has_left: true, ..member });
+        self.created += u64::from(is_rename);
+        self.stopped.remove(&file);
         self.must_examine_again = true;
         Vec::new()
     }

@@ -1,6 +1,7 @@
 //! Starts and ends the captures of real files.
 
 mod leaving;
+mod saves;
 pub(crate) mod successors;
 
 use crate::arrival;
@@ -25,6 +26,7 @@ use highwater_sqlite::capture::{
 };
 use highwater_sqlite::engine::Layout;
 use leaving::Left;
+use saves::Saves;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -225,6 +227,7 @@ pub(crate) struct Launcher {
     pub left_alone: Vec<String>,
     /// When the last removal ended.
     pub paused_at: Option<Instant>,
+    pub saves: Saves,
     pub leftovers: Leftovers,
     /// Until they are closed.
     pub replaced: Vec<ReplacedFile>,
@@ -309,7 +312,7 @@ impl Host for Launcher {
     fn await_folders(&mut self, files: &BTreeSet<PathBuf>) {
         let root = &self.directory.as_ref().expect("only a directory gains members").root;
         let started = Instant::now();
-        for file in files {
+        for file in files.iter().filter(|file| !self.saves.was_in_series(file, started)) {
             let replaces_database = self.setup.has_predecessor(file);
             let is_in_new_folder = file.parent().is_some_and(|folder| folder != root && arrival::is_new(folder));
             if replaces_database || is_in_new_folder || !self.registry.namesakes(file).is_empty() {
@@ -419,8 +422,8 @@ impl Host for Launcher {
         database.capture.is_file_replicated()
     }
 
-    fn may_have_moved(&self, database: &Arc<Database>) -> bool {
-        database.capture.may_have_moved()
+    fn last_path(&self, database: &Arc<Database>) -> Option<PathBuf> {
+        database.capture.last_path()
     }
 
     fn has_freed_name(&self, database: &Arc<Database>) -> bool {

@@ -88,6 +88,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         is_stopping: false,
         deferred: BTreeSet::new(),
         paused_at: None,
+        saves: Default::default(),
         replaced: Vec::new(),
         leftovers: Default::default(),
         directory: checked.directory.clone(),
@@ -127,7 +128,8 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         run_command(supervisor, config, &captures, ended, finished)?
     };
     // Its advice assumes that the next start is here.
-    let _stopping = (!captures.has_successor()).then(|| notices::explain_slow_stop(config, &captures));
+    let is_superseded = captures.has_successor() || captures.view().failure.is_some_and(|failure| failure.is_fenced());
+    let _stopping = (!is_superseded).then(|| notices::explain_slow_stop(config, &captures));
     gates.close(!config.command.is_empty());
     if let Some(missed_paths) = missed_paths {
         missed_paths.warn();

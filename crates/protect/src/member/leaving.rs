@@ -6,7 +6,7 @@
 use super::{Database, Launcher, Named, Registry, successors};
 use crate::inventory::DirectoryRecord;
 use crate::leftovers::is_surrounded_by_changes;
-use crate::tree::classify::{is_database, is_gone};
+use crate::tree::classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, is_database, is_gone, with_suffix};
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_parallel::spawn_with;
@@ -60,6 +60,12 @@ impl Launcher {
         self.paused_at.is_some_and(|at| at.elapsed() < REMOVAL_PAUSE)
     }
 
+    /// Whether its file has left in one more save, which has no further step.
+    fn is_next_save(&self, database: &Database) -> bool {
+        let mut names = [database.name.file.clone()].into_iter().chain(database.capture.last_path());
+        may_be_save(database) && names.any(|name| self.saves.is_in_series(&name, Instant::now()))
+    }
+
     /// Whether its capture can end while the program goes on.
     pub(super) fn await_removal(&mut self, database: &Database) -> bool {
         let capture = &database.capture;
@@ -72,7 +78,7 @@ impl Launcher {
         if !has_successor && (!capture.has_left() || (capture.lingers() && !capture.is_closed())) {
             return false;
         }
-        if !self.is_in_batch() {
+        if !self.is_in_batch() && !self.is_next_save(database) {
             std::thread::sleep(REMOVAL_PAUSE);
         }
         // Any connection is then to the new database. Its logs may have followed it only during the pause.
@@ -102,6 +108,12 @@ impl Launcher {
         let Database { name, capture, .. } = &**database;
         // Before the end of its capture, which changes the folder too.
         let was_busy = is_surrounded_by_changes(&name.file);
+        let has_paused = !self.is_next_save(database);
+        if may_be_save(database) {
+            self.saves.note_save(&name.file, Instant::now());
+        } else {
+            self.saves.end_series(&name.file);
+        }
         if !self.is_in_batch() {
             successors::record_all(&self.registry);
         }
@@ -135,7 +147,10 @@ impl Launcher {
             self.explain_departure(database);
         }
         self.start_sending(database);
-        self.paused_at = Some(Instant::now());
+        // Saves must not keep a batch open for good, or no other removal would get its pause.
+        if has_paused {
+            self.paused_at = Some(Instant::now());
+        }
     }
 
     /// Without a thread, the next examination tries again, and the end of the run sends on its own thread.
@@ -252,6 +267,13 @@ impl Launcher {
             self.note_departure(name, Some(departure));
         }
     }
+}
+
+/// Whether a file without logs was replaced or renamed, and its capture folder was left alone.
+fn may_be_save(Database { name: Named { file, .. }, capture, .. }: &Database) -> bool {
+    let has = |suffix: &str| with_suffix(file, suffix).exists();
+    let is_deleted = !file.exists() && capture.last_path().as_ref() == Some(file);
+    !is_deleted && !SQLITE_SUFFIXES.into_iter().any(has) && has(CAPTURE_SUFFIX) && !capture.has_lost_mirror()
 }
 
 fn explain_restore(database: &Database) {

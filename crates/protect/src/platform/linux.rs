@@ -293,6 +293,7 @@ impl Watcher {
                 let change = match event.events() {
                     ReadFlags::MODIFY => Change::Write,
                     ReadFlags::CLOSE_WRITE => Change::Close,
+                    flags if flags.intersects(ReadFlags::DELETE | ReadFlags::MOVED_FROM) => Change::Removal,
                     _ => Change::Entry,
                 };
                 self.changes.push((path.clone(), change));

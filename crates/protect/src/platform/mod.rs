@@ -52,9 +52,18 @@ pub(crate) enum Writing {
 /// What an event says of its path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// It was created, deleted or renamed.
+    /// It was created, or a file was renamed to it.
     Entry,
+    /// It was deleted, or renamed to another.
+    Removal,
     Write,
     /// A descriptor that could write was closed.
     Close,
+}
+
+impl Change {
+    /// Whether the path may have another file now, or none.
+    pub fn is_of_name(self) -> bool {
+        matches!(self, Self::Entry | Self::Removal)
+    }
 }

@@ -42,9 +42,13 @@ pub(super) struct Disk {
     events: BTreeSet<PathBuf>,
     opened: BTreeSet<PathBuf>,
     changes: Vec<(PathBuf, Change)>,
+    /// Those of them that have been read.
+    read_changes: Vec<(PathBuf, Change)>,
     pub has_overflowed: bool,
     /// Only paths that have a watch can be watched again.
     pub lacks_watches: bool,
+    /// A rename that follows the next read of the events.
+    pub late_rename: Option<(usize, PathBuf)>,
 }
 
 impl Disk {
@@ -67,7 +71,7 @@ impl Disk {
     }
 
     pub fn unlink(&mut self, path: &Path) -> Option<usize> {
-        self.notify(path, false);
+        self.report(path, Change::Removal);
         self.files.remove(path)
     }
 
@@ -88,6 +92,11 @@ impl Disk {
     }
 
     pub fn notify(&mut self, path: &Path, is_write: bool) {
+        self.report(path, if is_write { Change::Write } else { Change::Entry });
+    }
+
+    fn report(&mut self, path: &Path, change: Change) {
+        let is_write = change == Change::Write;
         let is_awaited = matches!(self.watches.get(path), Some(Watch::NextChange | Watch::NextUse));
         if is_awaited {
             self.watches.remove(path);
@@ -97,7 +106,7 @@ impl Disk {
             self.events.insert(path.to_owned());
         }
         if folder == Some(&Watch::EntriesAndWrites) {
-            self.changes.push((path.to_owned(), if is_write { Change::Write } else { Change::Entry }));
+            self.changes.push((path.to_owned(), change));
         }
     }
 }
@@ -160,8 +169,11 @@ impl Files for SharedDisk {
         false
     }
 
-    fn identity(&self, _root: &Path) -> Option<(u64, u64)> {
-        Some((1, 1))
+    fn identity(&self, path: &Path) -> Option<(u64, u64)> {
+        if path == Path::new(ROOT) {
+            return Some((0, 0));
+        }
+        self.disk.borrow().files.get(path).map(|inode| (1, *inode as u64))
     }
 
     fn find_unfinished(&self, file: &Path, _: Option<UnfinishedCopy>) -> Option<UnfinishedCopy> {
@@ -199,6 +211,13 @@ impl Files for SharedDisk {
         let mut disk = self.disk.borrow_mut();
         let events = std::mem::take(&mut disk.events);
         let has_overflowed = std::mem::take(&mut disk.has_overflowed);
+        disk.read_changes = std::mem::take(&mut disk.changes);
+        if let Some((inode, new)) = disk.late_rename.take()
+            && let Some(old) = disk.path_of(inode).filter(|_| !disk.inodes[inode].is_open)
+        {
+            disk.unlink(&old);
+            disk.link(&new, inode);
+        }
         Ok((!has_overflowed).then_some(events))
     }
 
@@ -207,7 +226,7 @@ impl Files for SharedDisk {
     }
 
     fn take_changes(&mut self) -> Vec<(PathBuf, Change)> {
-        std::mem::take(&mut self.disk.borrow_mut().changes)
+        std::mem::take(&mut self.disk.borrow_mut().read_changes)
     }
 
     fn is_quiet(&self) -> bool {

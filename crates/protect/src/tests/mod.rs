@@ -4,8 +4,8 @@
 //! file system, SQLite and the object store are models.
 
 mod capture;
+mod debts;
 mod disk;
-mod generations;
 mod program;
 mod world;
 
@@ -26,6 +26,8 @@ fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
     }
     let expected = [
         "create",
+        "create and rename",
+        "rotate before a start",
         "copy",
         "download",
         "finish a download",
@@ -78,7 +80,7 @@ fn member_that_was_only_opened_is_not_removed_while_it_may_be_asleep() {
     machine.step(0, Input::Slept(file.clone()));
     let changes = Changes { opened: [file].into(), has_removal: true, ..Changes::default() };
     let outputs = machine.step(0, Input::Examined(Purpose::Tick, changes));
-    assert!(matches!(outputs[..], [Output::TrySleep(_), Output::Settle(_)]), "{outputs:?}");
+    assert!(matches!(outputs[..], [Output::TrySleep(_), Output::Verify, Output::Settle(_)]), "{outputs:?}");
 }
 
 #[track_caller]

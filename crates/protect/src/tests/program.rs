@@ -61,7 +61,11 @@ impl Program {
         if paths.len() < 3 || self.chance(10) {
             let row = self.next();
             let content = self.pick(&[Content::Empty, Content::Text, Content::Database(vec![row])]);
-            disk.create(&self.new_path(), content);
+            let inode = disk.create(&self.new_path(), content);
+            if self.chance(15) {
+                disk.late_rename = Some((inode, self.new_path()));
+                return "create and rename";
+            }
             return "create";
         }
         let is_deleted = |inode: &usize| disk.inodes[*inode].is_open && disk.path_of(*inode).is_none();
@@ -146,6 +150,12 @@ impl Program {
         if let Some(inode) = disk.unlink(path) {
             disk.link(&self.new_path(), inode);
         }
+    }
+
+    /// Renames a database, and gives its name to a new one.
+    pub fn rotate(&mut self, disk: &mut Disk, path: &Path) {
+        self.rename(disk, path);
+        disk.create(path, Content::Database(vec![self.next()]));
     }
 
     /// Any file can become a database. It keeps no journal, and stays open, so that only the write itself shows.

@@ -60,6 +60,7 @@ struct SimulatedHost {
     disk: Rc<RefCell<Disk>>,
     store: Arc<MemoryStore>,
     program: Program,
+    is_running: bool,
     is_stopped: bool,
     /// No capture folder can be created.
     is_disk_full: bool,
@@ -77,6 +78,12 @@ impl Host for SimulatedHost {
             return Err(Error::Capture(Condition::coded(Code::DiskFull, file.display())));
         }
         let mut disk = self.disk.borrow_mut();
+        // The program does not wait for the driver.
+        let is_closed = disk.files.get(file).is_some_and(|inode| !disk.inodes[*inode].is_open);
+        if self.is_running && is_closed && self.program.chance(5) {
+            self.trace.push("rotate before a start");
+            self.program.rotate(&mut disk, file);
+        }
         for suffix in PRIVATE_FILES {
             disk.create(&with_suffix(file, suffix), Content::Private);
         }
@@ -140,8 +147,8 @@ impl Host for SimulatedHost {
         capture.borrow().progress().acknowledged_lsn > 0
     }
 
-    fn may_have_moved(&self, capture: &Handle) -> bool {
-        capture.borrow().inode.is_none_or(|inode| self.disk.borrow().path_of(inode).is_some())
+    fn last_path(&self, capture: &Handle) -> Option<PathBuf> {
+        self.disk.borrow().inodes[capture.borrow().inode?].names.last().cloned()
     }
 
     fn has_nothing_pending(&self, capture: &Handle) -> bool {
@@ -224,6 +231,7 @@ impl World {
             disk: disk.clone(),
             store: store.clone(),
             program,
+            is_running: false,
             is_stopped: false,
             is_disk_full: false,
             left: Vec::new(),
@@ -234,6 +242,7 @@ impl World {
             let handle = driver.host.start(&file).ok().flatten().expect("it starts");
             driver.step(0, Input::Joined(file, Origin::Found, handle));
         }
+        driver.host.is_running = true;
         let fault_percent = seed % 3;
         Self {
             driver,

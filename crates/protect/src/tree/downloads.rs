@@ -64,7 +64,7 @@ impl Downloads {
     pub fn hold_back(&mut self, files: &mut impl Files, examination: &Examination<'_>, found: &mut Found) {
         self.note_changes(examination.events);
         // Another file has that name now.
-        for (path, _) in examination.events.iter().filter(|(_, change)| *change == Change::Entry) {
+        for (path, _) in examination.events.iter().filter(|(_, change)| change.is_of_name()) {
             self.held_back.remove(path);
         }
         let was_walked = |file: &PathBuf, _: &mut Download| file.ancestors().any(|it| examination.walked.contains(it));

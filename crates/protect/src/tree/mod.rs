@@ -6,6 +6,7 @@ mod downloads;
 pub(crate) mod exclude;
 pub(crate) mod files;
 pub(crate) mod glob;
+mod races;
 pub(crate) mod readings;
 mod stored;
 pub(crate) mod walk;
@@ -15,12 +16,13 @@ pub use classify::Uncovered;
 
 use crate::error::{Error, Result};
 use crate::machine::Changes;
-use crate::platform::{Change, Watch};
+use crate::platform::Watch;
 use classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, WAL_SUFFIXES, with_suffix, without_suffix};
 use downloads::{Downloads, Examination};
 use exclude::Exclusions;
 use files::{Files, Kind};
 use highwater_base::planted::{Bug, active};
+use races::Races;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -56,6 +58,7 @@ pub(crate) struct Tree<F> {
     pub has_catalog: bool,
     pub stored: stored::StoredFiles,
     downloads: Downloads,
+    races: Races,
     has_just_removed: bool,
     recheck_turn: usize,
     /// The entries of the root that the log has named for their plain files.
@@ -84,6 +87,7 @@ impl<F: Files> Tree<F> {
             has_catalog: false,
             stored: stored::StoredFiles::default(),
             downloads: Downloads::default(),
+            races: Races::default(),
             has_just_removed: false,
             recheck_turn: 0,
             named: BTreeSet::new(),
@@ -175,7 +179,8 @@ impl<F: Files> Tree<F> {
         self.files.identity(&self.root) == self.identity
     }
 
-    /// Examines what has changed since the last call. That includes every file that existed when this call began.
+    /// Examines what has changed since the last call. That includes every file that existed when this call began, unless
+    /// it [is outrun](Self::is_outrun).
     pub fn changes<M>(&mut self, members: &BTreeMap<PathBuf, M>) -> Result<Changes> {
         if !self.is_in_place() {
             return Err(Error::DirectoryReplaced(self.root.clone()));
@@ -220,7 +225,8 @@ impl<F: Files> Tree<F> {
         self.has_just_removed = changes.has_removal;
         let events = self.files.take_changes();
         // A capture that waits for its server would notice only afterwards that another file has its name.
-        changes.has_removal |= events.iter().any(|(path, it)| *it == Change::Entry && members.contains_key(path));
+        changes.has_removal |= events.iter().any(|(path, it)| it.is_of_name() && members.contains_key(path));
+        self.races.note_walk(&found.gone, &events);
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
         let is_taken = |file: &&PathBuf| {
             let has_had_database = self.freed.contains(*file) || self.files.exists(&with_suffix(file, CAPTURE_SUFFIX));
@@ -237,7 +243,13 @@ impl<F: Files> Tree<F> {
         self.downloads.hold_back(&mut self.files, &examination, &mut found);
         changes.is_provisional = self.downloads.has_provisional();
         changes.created = self.account(&changed, found);
+        self.races.note_databases(&self.files, &changes.created);
         Ok(changes)
+    }
+
+    /// Whether a file that the last examination has met may have a name which only the next one finds.
+    pub fn is_outrun(&mut self) -> bool {
+        self.races.is_outrun(&self.files)
     }
 
     /// The databases whose folders were moved out of the directory, and have left symbolic links at `changed` paths. As at

@@ -32,6 +32,8 @@ pub(crate) struct Found {
     pub uncovered: BTreeMap<PathBuf, Uncovered>,
     /// The paths for which no inotify watch was left.
     pub unwatched: BTreeSet<PathBuf>,
+    /// The paths that no longer exist.
+    pub gone: BTreeSet<PathBuf>,
 }
 
 pub(crate) struct Walk<'a, F> {
@@ -64,7 +66,7 @@ impl<F: Files> Walk<'_, F> {
             match self.examine(&path, &mut unread, &mut found) {
                 Ok(None) => {}
                 Ok(Some(reason)) => _ = found.uncovered.insert(path, reason),
-                Err(error) if classify::is_gone(&error) => {}
+                Err(error) if classify::is_gone(&error) => _ = found.gone.insert(path),
                 Err(error) if error.kind() == ErrorKind::PermissionDenied && path != self.root => {
                     let reason = self.unreadable(&path);
                     found.uncovered.insert(path, reason);

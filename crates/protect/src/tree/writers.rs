@@ -16,7 +16,7 @@ pub(super) enum Writers {
 impl Writers {
     pub fn after(self, change: Change) -> Self {
         match (change, self) {
-            (Change::Entry, _) => Self::None,
+            (Change::Entry | Change::Removal, _) => Self::None,
             (Change::Write, Self::None) => Self::OneOpen,
             (Change::Write, Self::OneClosed) => Self::Several,
             (Change::Close, Self::OneOpen) => Self::OneClosed,

@@ -1,6 +1,7 @@
 //! A program that saves a database as it would any file: it writes a new one, and renames that over the last.
 
 use super::directories::confirm;
+use super::gate::{line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::vacated::rename;
@@ -96,4 +97,64 @@ fn replacement_that_waits_for_another_upload_is_not_protected() {
     place.link.refuses_commits.store(false, SeqCst);
     confirm(&gated);
     place.run("db status --check data/saved.db").ok();
+}
+
+/// Regression: each save paused the examination of the directory, which therefore never ended.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn response_passes_while_many_tenants_are_saved_through_temporary_names() {
+    const TENANTS: u32 = 10;
+    const TURN: Duration = Duration::from_millis(100);
+    let place = Place::new(Kind::Server);
+    let name = |row: u32| format!("{}.db", row % TENANTS);
+    let save = |row: u32| {
+        let file = format!("data/{}", name(row));
+        create(&place, &format!("{file}.tmp"), row);
+        std::thread::sleep(TURN);
+        rename(&place, &format!("{file}.tmp"), &file);
+    };
+    (0..TENANTS).for_each(save);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    let (saves, has_ended) = (AtomicU32::new(TENANTS), AtomicBool::new(false));
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !has_ended.load(SeqCst) {
+                save(saves.load(SeqCst));
+                saves.fetch_add(1, SeqCst);
+            }
+        });
+        let _stop = Stop(&has_ended);
+        wait_for("two saves of each", || (saves.load(SeqCst) > 3 * TENANTS).then_some(()));
+        let saved = saves.load(SeqCst);
+        confirm(&gated);
+        for row in saved - TENANTS..saved {
+            let stored: u32 = place.restored(&format!("URL/{}", name(row))).parse().expect("one row");
+            assert!(stored >= row, "{stored} < {row}");
+        }
+    });
+}
+
+/// Regression: the check for another machine asked a capture that had just ended, and reset the connection.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn save_during_the_check_of_ownership_resets_no_response() {
+    let place = Place::new(Kind::Server);
+    create(&place, SAVED, 1);
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    create(&place, "data/new.db", 2);
+    wait_for("the new database", || (place.run("db status --check data/new.db").status == 0).then_some(()));
+    wait_for("its upload", || (place.run("db restore --detached URL/new.db copy.db").status == 0).then_some(()));
+    let held = || place.link.held_request.lock().expect("no panic");
+    *held() = Some(("HEAD /v1/stream/apps/app/.protect ", false));
+    let client = respond(&gated);
+    wait_for("the check", || held().filter(|(_, has_come)| *has_come));
+    create(&place, "built.db", 3);
+    rename(&place, "built.db", SAVED);
+    gated.capture.wait_for("saved.db to");
+    // Long enough for the old capture to close its mirror.
+    std::thread::sleep(Duration::from_millis(300));
+    *held() = None;
+    assert_eq!(line(&client), Ok("saved\n".to_owned()));
 }

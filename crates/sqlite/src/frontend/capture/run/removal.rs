@@ -7,7 +7,7 @@ use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::source::Ending;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 /// Unsent commits that a request in flight is taken to hold at most.
@@ -26,10 +26,13 @@ impl Capture {
         self.is_closed() && self.is_missing()
     }
 
-    /// Whether its file may be under another name by now.
+    /// Where its file is, or was when it was deleted. `None` if it was never opened, or if the system does not tell.
     #[must_use]
-    pub fn may_have_moved(&self) -> bool {
-        self.shared.source().is_none_or(|source| self.has_moved() && !source.database.is_deleted())
+    pub fn last_path(&self) -> Option<PathBuf> {
+        let file = self.shared.source()?.database.clone();
+        // In this order, because a deletion in between would leave a path that does not exist.
+        let path = file.path();
+        if file.is_deleted() { file.path_at_deletion() } else { path }
     }
 
     /// Whether its name holds another file now, or none.

@@ -1,6 +1,7 @@
 //! `protect` on a directory.
 
 use super::gate::{Gated, assert_silent, line, respond};
+use super::place::{Kind, Place};
 use super::site::{CREATE, ROWS, Running, Site, insert};
 use crate::content::{SHELL, stock, stock_write};
 use crate::fixture::{ProcessOutput, highwater, program, text, wait_for};
@@ -166,6 +167,23 @@ fn fenced_instance_confirms_no_new_database() {
     drop(std::io::Write::write_all(&mut response, b"saved\n"));
     assert_ne!(line(&client), Ok("saved\n".to_owned()));
     old.capture.ends(100, "fenced");
+}
+
+/// Regression: it held the response for the whole timeout, and advised a kill and a restart, which would fence the new one.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn fenced_instance_ends_without_waiting_for_its_new_database() {
+    let place = Place::new(Kind::Folder);
+    super::programs::create(&place, "old/a.db", 1);
+    // Only the stop of a command waits for its last responses.
+    let old =
+        Gated::of(|gate| place.sidecar(&format!("URL old/ --gate-timeout-s 3600 {} -- sleep 3600", gate.join(" "))));
+    confirm(&old);
+    place.run("protect URL new/ -- true").ok();
+    super::programs::create(&place, "old/b.db", 2);
+    assert_ne!(line(&super::gate::respond(&old)), Ok("saved\n".to_owned()));
+    let log = old.capture.ends(100, "fenced");
+    assert!(!log.contains("SIGKILL"), "{log}");
 }
 
 /// A start lists a stream that has no commit yet. Another machine confirms the first one before the start fences it.

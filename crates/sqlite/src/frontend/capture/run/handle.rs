@@ -460,10 +460,12 @@ impl Capture {
         let progress = self.local_progress(queue);
         let Some(mirror) = self.shared.mirror.get() else { return progress };
         let replicated = mirror.engine.progress();
+        let may_not_claim = self.context.claim_guard().is_some_and(|guard| guard.has_refused());
+        let sends_no_more = may_not_claim || mirror.engine.stop_reason().is_some() || self.is_held_for_good(mirror);
         Progress {
             acknowledged_lsn: replicated.acknowledged_lsn,
             acknowledged_bytes: replicated.acknowledged.0,
-            is_stopped: progress.is_stopped || mirror.engine.stop_reason().is_some() || self.is_held_for_good(mirror),
+            is_stopped: progress.is_stopped || sends_no_more,
             ..progress
         }
     }

@@ -231,3 +231,26 @@ fn name_that_a_database_has_passed_through_in_an_outage_does_not_fail_a_start() 
         assert_eq!(databases(&place, folder), ["app.db 2", "first.db 4", "other.db 1", "staged.db 3"], "{folder}");
     }
 }
+
+/// Regression: no rename was recorded for a file that had never been logged, so the database before it came back.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn name_stays_away_if_a_file_overwrites_its_database_and_moves_on_in_one_outage() {
+    let mut place = Place::new(Kind::Server);
+    create(&place, "data/upload.db", 1);
+    create(&place, STAGED, 2);
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    place.set_down(true);
+    rename(&place, "data/upload.db", STAGED);
+    gated.capture.wait_for("staged.db to");
+    // Its capture opens a file only once that has not been written for a moment.
+    std::thread::sleep(Duration::from_millis(500));
+    rename(&place, STAGED, LIVE);
+    gated.capture.wait_for("app.db to");
+    place.set_down(false);
+    confirm(&gated);
+    drop(gated);
+    place.run("protect URL elsewhere/ -- true").ok();
+    assert_eq!(databases(&place, "elsewhere"), ["app.db 1"]);
+}

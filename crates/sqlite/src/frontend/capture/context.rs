@@ -130,8 +130,7 @@ impl Context {
     pub fn predecessor(&self) -> Option<Predecessor> {
         let file = self.member_path();
         let of_this_run = lock(&self.setup.as_ref()?.predecessors).get(file).cloned();
-        let of_earlier_run = Predecessor { meta: None, checksums: Vec::new(), has_moved: false };
-        of_this_run.or_else(|| self.file_guard()?.was_deleted(file).then_some(of_earlier_run))
+        of_this_run.or_else(|| self.file_guard()?.was_deleted(file).then(Predecessor::default))
     }
 
     pub fn file_guard(&self) -> Option<&Arc<dyn FileGuard>> {

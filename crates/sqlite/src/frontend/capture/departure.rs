@@ -252,11 +252,7 @@ impl Capture {
     /// For a capture whose file has left its name. Its stream may lack the last commits.
     #[must_use]
     pub fn departure(&self) -> Option<Departure> {
-        let (source, mirror) = self.shared.source().zip(self.shared.mirror.get())?;
-        let (meta, last) = (mirror.engine.meta().clone(), mirror.engine.last_commit());
-        let sent = meta.acknowledged_lsn;
-        let checksum = if sent == last.lsn { last.checksum } else { mirror.engine.checksum_after(sent)? };
-        let end = StreamEnd::of(&meta, checksum);
+        let (source, end) = self.shared.source().zip(self.stream_end())?;
         let is_wal_left = self.context.source.sidecar("-wal").metadata().is_ok_and(|wal| wal.len() > 0)
             && !self.context.source.database.exists();
         let fate = match source.database.path_at_deletion() {
@@ -269,6 +265,15 @@ impl Capture {
         let has_moved = matches!(fate, Fate::Moved(_));
         let moved = has_moved.then(|| Arc::new(MovedFile(AssertUnwindSafe(source.database.clone()))));
         Some(Departure { fate, moved, end })
+    }
+
+    fn stream_end(&self) -> Option<StreamEnd> {
+        // A file that was never logged leaves the stream as the database before it has.
+        let Some(mirror) = self.shared.mirror.get() else { return self.context.predecessor()?.end_at_deletion };
+        let (meta, last) = (mirror.engine.meta().clone(), mirror.engine.last_commit());
+        let sent = meta.acknowledged_lsn;
+        let checksum = if sent == last.lsn { last.checksum } else { mirror.engine.checksum_after(sent)? };
+        Some(StreamEnd::of(&meta, checksum))
     }
 
     /// For a capture whose file is captured under a new name. A start would send its last commits under the old one, and
@@ -319,15 +324,14 @@ impl Capture {
 impl Setup {
     /// Lets a new database under this name continue the stream that an earlier run has left at `end`.
     pub fn add_predecessor(&self, file: &Path, end: StreamEnd) {
-        let predecessor = Predecessor { meta: None, checksums: vec![end.checksum], has_moved: true };
+        let predecessor = Predecessor { checksums: vec![end.checksum], has_moved: true, ..Predecessor::default() };
         lock(&self.predecessors).insert(file.to_owned(), predecessor);
     }
 
     /// The same for a stream that was empty after this start had fenced the last machine. That machine can still finish
     /// a first upload, but confirms none.
     pub fn add_unconfirmed_predecessor(&self, file: &Path) {
-        let predecessor = Predecessor { meta: None, checksums: Vec::new(), has_moved: false };
-        lock(&self.predecessors).entry(file.to_owned()).or_insert(predecessor);
+        lock(&self.predecessors).entry(file.to_owned()).or_default();
     }
 
     /// The same for a name whose file an earlier run has seen replace its database, and has not logged.
@@ -339,7 +343,7 @@ impl Setup {
     pub fn add_displaced_predecessor(&self, file: &Path) {
         let checksums = State::load(&Context::new(file, Options::default())).unwrap_or_default().replaces;
         if !checksums.is_empty() {
-            lock(&self.predecessors).insert(file.to_owned(), Predecessor { meta: None, checksums, has_moved: false });
+            lock(&self.predecessors).insert(file.to_owned(), Predecessor { checksums, ..Predecessor::default() });
         }
     }
 }

@@ -68,7 +68,7 @@ pub struct Setup {
 }
 
 /// Where a database left its stream.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(crate) struct Predecessor {
     /// `None` if it was deleted in an earlier run.
     pub meta: Option<Meta>,
@@ -76,6 +76,8 @@ pub(crate) struct Predecessor {
     pub checksums: Vec<u64>,
     /// The database's file has left the name, rather than being truncated or overwritten.
     pub has_moved: bool,
+    /// The end of its stream, if it was deleted or overwritten in this run rather than renamed.
+    pub end_at_deletion: Option<StreamEnd>,
 }
 
 /// Keeps a capture from taking over a stream that belongs to another application.
@@ -84,6 +86,13 @@ pub trait ClaimGuard: std::fmt::Debug + Send + Sync {
     /// # Errors
     /// Why the stream may not be claimed now. The replicator asks again later.
     fn check(&self) -> Result<(), String>;
+
+    /// Asks whether a stream may be created for a new database, which can take a request.
+    /// # Errors
+    /// The run's settings may not be those of its URL. Capture asks again later.
+    fn check_creation(&self) -> Result<(), CaptureError> {
+        Ok(())
+    }
 
     /// Whether no later check will succeed.
     fn has_refused(&self) -> bool;

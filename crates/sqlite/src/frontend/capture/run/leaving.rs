@@ -124,7 +124,10 @@ impl Capture {
         let setup = self.context.setup.as_ref().filter(|setup| setup.root.is_some());
         let Some((mirror, setup)) = self.shared.mirror.get().zip(setup) else { return };
         let meta = Some(mirror.engine.meta().clone());
-        let predecessor = Predecessor { meta, checksums: self.final_checksums(mirror), has_moved: end.has_moved };
+        // The stream of a renamed one may have the only copy of its rows, whatever becomes of the next file.
+        let end_at_deletion = self.departure().filter(|it| !it.may_be_rename()).map(|it| it.end);
+        let checksums = self.final_checksums(mirror);
+        let predecessor = Predecessor { meta, checksums, has_moved: end.has_moved, end_at_deletion };
         lock(&setup.predecessors).insert(end.name.clone(), predecessor);
     }
 

@@ -131,7 +131,7 @@ pub(crate) fn resume(context: &Context) {
         && is_same_file
         && !state.replaces.is_empty()
     {
-        let predecessor = Predecessor { meta: None, checksums: state.replaces, has_moved: false };
+        let predecessor = Predecessor { checksums: state.replaces, ..Predecessor::default() };
         lock(&setup.predecessors).entry(context.member_path().to_owned()).or_insert(predecessor);
     }
 }
@@ -258,7 +258,7 @@ mod tests {
         let context = Context::new(&folder.path().join("app.db"), Options::default());
         let _lock = context.lock().unwrap();
         std::fs::write(&context.source.database, "").unwrap();
-        let predecessor = Predecessor { meta: None, checksums: vec![1], has_moved: true };
+        let predecessor = Predecessor { checksums: vec![1], has_moved: true, ..Predecessor::default() };
         record(&context, &predecessor, context.file_in_place(), None).unwrap();
         let access = State::load(&context).unwrap().access.expect("the file has a mode");
         std::fs::remove_file(&context.source.database).unwrap();

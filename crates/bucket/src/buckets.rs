@@ -194,9 +194,9 @@ impl Buckets {
         self.stream(url)?.run(PROGRESS_TIMEOUT, None, async |log| log.search_across_keys().await)
     }
 
-    /// Removes the objects of deleted streams at and below a URL.
+    /// Removes the objects of deleted streams at and below a URL, except those with another key.
     /// # Errors
-    /// As [`Self::search`].
+    /// A request failed.
     pub fn finish_deletions(&self, url: &str) -> Result<()> {
         let stream = self.stream(url)?;
         stream.connection.forget_probe(&stream.prefix, PROGRESS_TIMEOUT);

@@ -226,7 +226,7 @@ impl Log<'_> {
             Ok(None) => has_objects.then_some(Err(Error::RootMissing)),
             // One damaged database does not hide the others. Without objects beside it, the file is not ours.
             Err(Error::RootCorrupt) => has_objects.then_some(Err(Error::RootCorrupt)),
-            Err(error @ (Error::KeyNeeded | Error::WrongKey | Error::NotEncrypted)) if walk == Walk::AcrossKeys => {
+            Err(error @ (Error::KeyNeeded | Error::WrongKey | Error::NotEncrypted)) if walk != Walk::Search => {
                 has_objects.then_some(Err(error))
             }
             Err(error) => return Err(error),

@@ -6,6 +6,7 @@ use crate::config::Listing;
 use crate::error::{Error, Result};
 use crate::names::stream_url;
 use highwater_base::Lock as _;
+use highwater_client::code::{Class, Code, Coded as _};
 use highwater_client::exchange::PROGRESS_TIMEOUT;
 use highwater_sqlite::capture::{CaptureError, ClaimGuard, DirectoryStream, StreamEnd, WriterStream};
 use std::fmt;
@@ -80,6 +81,18 @@ impl ClaimGuard for Guard {
             _ = self.alarm.send(());
         }
         Err(message)
+    }
+
+    fn check_creation(&self) -> std::result::Result<(), CaptureError> {
+        let Ownership { url, options, .. } = &*self.ownership;
+        if !self.ownership.may_have_wrong_key() {
+            return Ok(());
+        }
+        // A stream with another key than its directory's would fail every later start on this disk.
+        match WriterStream::new(url, options, PROGRESS_TIMEOUT)?.read() {
+            Err(error) if error.class() == Class::Outage || error.kind() == Code::Forbidden => Err(error),
+            _ => Ok(()),
+        }
     }
 
     fn has_refused(&self) -> bool {

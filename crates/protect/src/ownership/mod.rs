@@ -162,6 +162,12 @@ impl Ownership {
         self.contact == Contact::Responded
     }
 
+    /// Whether an outage has kept the start from checking its encryption key, and no claim has done so since.
+    fn may_have_wrong_key(&self) -> bool {
+        let is_unchecked = self.contact == Contact::Failed && !self.remote.transport.has_server;
+        is_unchecked && !self.state.try_lock().is_ok_and(|state| state.has_entered)
+    }
+
     /// For requests that the run can do without. They are tried once.
     fn quick_stream(&self) -> Result<WriterStream> {
         self.stream_retrying_for(Duration::ZERO)

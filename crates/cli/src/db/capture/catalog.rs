@@ -1,13 +1,14 @@
 //! Gives a run the executable's servers and buckets.
 
-use crate::db::holder::{self, Below, Holder};
+use crate::db::holder::{self, Holder};
+use crate::db::names::stream_url;
 use crate::db::{captured, directory, last_commits, list, rollback};
 use crate::exit::{self, Status};
 use highwater_client::{Nodes, SetupError, UrlError};
 use highwater_protect::files::LastCommits;
 use highwater_protect::{Catalog, Config, Contact, Error, Listing};
 use highwater_sqlite::capture::WriterStream;
-use std::sync::OnceLock;
+use std::sync::{Once, OnceLock};
 use std::thread::Builder;
 
 pub(super) struct Stores {
@@ -16,13 +17,20 @@ pub(super) struct Stores {
     outlasts_refusal: bool,
     /// The first URL that has refused them, and why.
     refusal: OnceLock<(String, String)>,
+    /// A start lists its URL twice.
+    key_warning: Once,
 }
 
 impl Stores {
     pub fn new(config: &Config) -> Self {
         let has_database = || captured::is_captured(&config.path) || directory::inventory(&config.path).is_ok();
         let outlasts_refusal = config.gate.max_wait.is_some() && has_database();
-        Self { nodes: config.options.nodes.clone(), outlasts_refusal, refusal: OnceLock::new() }
+        Self {
+            nodes: config.options.nodes.clone(),
+            outlasts_refusal,
+            refusal: OnceLock::new(),
+            key_warning: Once::new(),
+        }
     }
 
     fn holder<'a>(&'a self, url: &'a str) -> Box<dyn Holder + 'a> {
@@ -72,7 +80,18 @@ impl Catalog for Stores {
         if let Some((_, why)) = self.refusal.get().filter(|(refused, _)| refused == url) {
             return Err(Error::Unavailable(why.clone()));
         }
-        list::below_once(url, self.nodes.clone()).map(Below::into_listing).map_err(typed)
+        let mut below = list::below_once(url, self.nodes.clone()).map_err(typed)?;
+        // No run on this directory has written them, so they must not keep its program from starting.
+        let strays = Vec::from_iter(below.databases.extract_if(.., |(name, _)| below.other_keys.contains(name)));
+        self.key_warning.call_once(|| {
+            for (name, _) in strays {
+                let url = stream_url(url, &name);
+                eprintln!(
+                    "highwater: warning: {url} is left out, because it has another --key-file than its directory"
+                );
+            }
+        });
+        Ok(below.into_listing())
     }
 
     fn has_litestream_replica(&self, url: &str) -> Result<bool, Error> {

@@ -1,6 +1,7 @@
 //! Lists and describes the databases in a bucket, as a server does for its own.
 
 use super::interface::{Below, Holder, unusable_new_key};
+use super::other_keys;
 use crate::addresses;
 use crate::exit::{self, Status};
 use crate::stream_requests::{fetch_head, into_result, open};
@@ -63,11 +64,14 @@ impl Holder for InBucket<'_> {
     }
 
     fn streams_below(&self) -> Result<Below> {
-        let (databases, other_streams) = self.search()?;
+        let mut found = self.buckets.search_across_keys(self.url).map_err(|error| failure(self.url, &error))?;
+        let other_keys = other_keys::sort_out(&mut found).map_err(|error| failure(self.url, &error))?;
+        let other_keys = other_keys.iter().map(|path| names::file_name(path)).collect();
+        let (databases, other_streams) = Self::sort_out(found);
         let (own, others): (Vec<_>, Vec<_>) = databases.into_iter().partition(|it| it.path.is_empty());
         let databases = others.into_iter().map(|database| (names::file_name(&database.path), database)).collect();
         let other_streams = Some(other_streams.iter().map(|path| names::file_name(path)).collect());
-        Ok(Below { is_database: !own.is_empty(), databases, other_streams, catalogs: BTreeSet::new() })
+        Ok(Below { is_database: !own.is_empty(), databases, other_streams, catalogs: BTreeSet::new(), other_keys })
     }
 
     fn describe(&self, databases: &mut [(String, Database)]) {
@@ -83,9 +87,9 @@ impl Holder for InBucket<'_> {
     /// The paths of the result are whole URLs.
     fn list(&self) -> Result<Vec<Database>> {
         let found = self.buckets.search_across_keys(self.url).map_err(|error| failure(self.url, &error))?;
-        let has_other_key = |stream: &Found| stream.content_type.as_ref().is_err_and(Error::is_mistake);
         // If nothing can be read, the key is a mistake.
-        let (mut databases, _) = if found.iter().all(has_other_key) { self.search()? } else { Self::sort_out(found) };
+        let (mut databases, _) =
+            if found.iter().all(other_keys::has_other_key) { self.search()? } else { Self::sort_out(found) };
         self.add_contents(databases.iter_mut().filter(|database| database.error.is_none()));
         for database in &mut databases {
             database.path = self.url_of(database);

@@ -111,6 +111,7 @@ pub(super) fn unusable_new_key(file: &Path, why: &str) -> anyhow::Error {
 }
 
 /// What a URL holds, as that of a directory.
+#[derive(Default)]
 pub struct Below {
     /// The URL itself is a database.
     pub is_database: bool,
@@ -120,6 +121,8 @@ pub struct Below {
     pub other_streams: Option<BTreeSet<String>>,
     /// The relative paths of the directories whose files are protected. That of the URL itself is empty.
     pub catalogs: BTreeSet<String>,
+    /// Those of the databases that have another encryption key than their directory, or none.
+    pub other_keys: BTreeSet<String>,
 }
 
 impl Below {

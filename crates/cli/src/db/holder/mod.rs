@@ -2,6 +2,7 @@
 
 mod bucket;
 mod interface;
+mod other_keys;
 pub(super) mod server;
 
 pub(super) use interface::{Below, Holder};

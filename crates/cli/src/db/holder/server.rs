@@ -13,7 +13,6 @@ use highwater_client::code::{Code, Coded as _};
 use highwater_protect::{Contact, names};
 use highwater_sqlite::capture::{Options, WriterStream};
 use percent_encoding::percent_decode_str;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
@@ -60,8 +59,7 @@ impl Holder for OnServer<'_> {
                 format!("{url} names no stream; add a path such as /v1/stream/apps/site"),
             ));
         }
-        let mut below =
-            Below { is_database: false, databases: Vec::new(), other_streams: None, catalogs: BTreeSet::new() };
+        let mut below = Below::default();
         for database in fetch(&server, path).map_err(proxy_as_outage)?.into_iter().filter(|database| !database.deleted)
         {
             below.is_database |= database.path == path;

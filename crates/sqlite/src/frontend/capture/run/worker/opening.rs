@@ -71,6 +71,9 @@ impl Worker {
             }
         }
         if !self.context.has_mirror()? {
+            if let Some(Err(error)) = self.context.claim_guard().map(|guard| guard.check_creation()) {
+                return Err(self.context.error(error.kind(), format!("is not replicated yet: {error}")));
+            }
             let uploaded = upload(&self.context, &self.url, &source, Arrival::DuringRun);
             if uploaded.as_ref().map_or_else(|error| error.kind() == Code::NotADatabase, |has_commit| !has_commit) {
                 source.note_emptied();

@@ -35,6 +35,11 @@ impl LastCommits {
         self.databases.values().flatten().map(|last| last.time_ms).max().unwrap_or(0)
     }
 
+    /// Whether this database is known to have had no commit since that time.
+    pub(crate) fn ends_before(&self, database: &str, time_ms: u64) -> bool {
+        self.databases.get(database.as_bytes()).copied().flatten().is_some_and(|last| last.time_ms < time_ms)
+    }
+
     /// The databases that may lack a commit from before the latest of these, because their `streams` have gone on.
     pub(super) fn behind_the_latest<'a>(&'a self, streams: &'a Self) -> impl Iterator<Item = &'a [u8]> {
         let dated = self.databases.iter().filter_map(|(name, last)| Some((last.as_ref()?.time_ms, name)));

@@ -1,6 +1,7 @@
 //! Finds the databases with which a directory starts: those that are here, and those that its URL has.
 
 mod losses;
+mod surplus;
 
 use super::outage::outlast;
 use super::pattern_warnings::{warn_of_dropped, warn_of_newly_excluded, warn_of_unrestored};
@@ -215,6 +216,7 @@ impl DirectoryStart<'_> {
             self.join_later(files.extract_if(.., |file| !has_stream(&OsFiles::default(), file)).collect());
         }
         displaced.extend(self.resolve_clashes(&mut files)?);
+        displaced.extend(self.leave_out_surplus(&mut files, named.len(), &record)?);
         vacated::warn_of_deleted(&files, &record.deleted, directory, &start.config.options);
         planned.extend(self.plan(&files, &transfers, is_listed, named.len())?);
         for it in &mut planned {

@@ -12,6 +12,7 @@ mod closing;
 #[cfg(target_os = "linux")]
 mod containers;
 mod coverage;
+mod deleted_streams;
 mod deployments;
 mod differential;
 mod directories;
@@ -41,6 +42,7 @@ mod moved_folders;
 mod moves;
 mod open_deletions;
 mod open_renames;
+mod other_keys;
 mod outages;
 mod overlaps;
 #[cfg(target_os = "linux")]

@@ -214,6 +214,8 @@ impl Files for SharedDisk {
         disk.read_changes = std::mem::take(&mut disk.changes);
         if let Some((inode, new)) = disk.late_rename.take()
             && let Some(old) = disk.path_of(inode).filter(|_| !disk.inodes[inode].is_open)
+            // An examination need not find a file that enters the protected paths after it has begun.
+            && !old.starts_with(Path::new(ROOT).join(super::program::EXCLUDED))
         {
             disk.unlink(&old);
             disk.link(&new, inode);

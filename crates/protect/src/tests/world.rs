@@ -80,7 +80,7 @@ impl Host for SimulatedHost {
         let mut disk = self.disk.borrow_mut();
         // The program does not wait for the driver.
         let is_closed = disk.files.get(file).is_some_and(|inode| !disk.inodes[*inode].is_open);
-        if self.is_running && is_closed && self.program.chance(5) {
+        if self.is_running && is_closed && self.program.chance(15) {
             self.trace.push("rotate before a start");
             self.program.rotate(&mut disk, file);
         }

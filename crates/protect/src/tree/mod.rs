@@ -226,7 +226,7 @@ impl<F: Files> Tree<F> {
         let events = self.files.take_changes();
         // A capture that waits for its server would notice only afterwards that another file has its name.
         changes.has_removal |= events.iter().any(|(path, it)| it.is_of_name() && members.contains_key(path));
-        self.races.note_walk(&found.gone, &events);
+        self.races.note_walk(&self.files, &found, &events);
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
         let is_taken = |file: &&PathBuf| {
             let has_had_database = self.freed.contains(*file) || self.files.exists(&with_suffix(file, CAPTURE_SUFFIX));

@@ -4,29 +4,34 @@
 
 use super::classify::{SQLITE_SUFFIXES, without_suffix};
 use super::files::Files;
-use crate::platform::Change;
+use super::walk::Found;
+use crate::platform::{Change, Watcher};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// A folder that has left the directory keeps its watch, and a busy file in it would seem to vanish at each examination.
+/// Each examination can seem to miss a path, as that of a busy file in a folder which has left the directory.
 const REPEATS_MAX: u32 = 4;
 
 #[derive(Default)]
 pub(super) struct Races {
     /// The new databases of the last examination, and the files that they were.
     found: BTreeMap<PathBuf, Option<(u64, u64)>>,
-    /// That has missed a path which no event had shown to be gone.
+    /// Its walk may have missed a file that was there when the events were read.
     has_missed_path: bool,
     repeats: u32,
 }
 
 impl Races {
-    /// `gone` are the paths that a walk has not found.
-    pub fn note_walk(&mut self, gone: &BTreeSet<PathBuf>, events: &[(PathBuf, Change)]) {
+    pub fn note_walk(&mut self, files: &impl Files, found: &Found, events: &[(PathBuf, Change)]) {
         let last_changes = BTreeMap::from_iter(events.iter().map(|(path, change)| (path, *change)));
-        let is_log = |path| SQLITE_SUFFIXES.iter().any(|suffix| without_suffix(path, suffix).is_some());
-        self.has_missed_path =
-            gone.iter().any(|path| last_changes.get(path) != Some(&Change::Removal) && !is_log(path));
+        // A busy database's journal is gone at most examinations. The name alone may also be that of a database.
+        let is_log = |path: &PathBuf| {
+            SQLITE_SUFFIXES.iter().filter_map(|suffix| without_suffix(path, suffix)).any(|file| files.exists(&file))
+        };
+        let is_unexplained = |path: &PathBuf| last_changes.get(path) != Some(&Change::Removal) && !is_log(path);
+        // A file that has left a new folder before its listing shows only in the event of its new name.
+        let may_have_left_folder = found.has_listed_folder && Watcher::IS_EXACT && !files.is_quiet();
+        self.has_missed_path = may_have_left_folder || found.gone.iter().any(is_unexplained);
     }
 
     pub fn note_databases(&mut self, files: &impl Files, databases: &BTreeSet<PathBuf>) {
@@ -36,8 +41,8 @@ impl Races {
     /// Whether the examination must be repeated. It follows the starts of its databases.
     pub fn is_outrun(&mut self, files: &impl Files) -> bool {
         let has_other_file = std::mem::take(&mut self.found).iter().any(|(file, found)| files.identity(file) != *found);
-        let is_outrun = (std::mem::take(&mut self.has_missed_path) || has_other_file) && self.repeats < REPEATS_MAX;
-        self.repeats = if is_outrun { self.repeats + 1 } else { 0 };
-        is_outrun
+        let has_missed_path = std::mem::take(&mut self.has_missed_path) && self.repeats < REPEATS_MAX;
+        self.repeats = if has_missed_path { self.repeats + 1 } else { 0 };
+        has_missed_path || has_other_file
     }
 }

@@ -34,6 +34,8 @@ pub(crate) struct Found {
     pub unwatched: BTreeSet<PathBuf>,
     /// The paths that no longer exist.
     pub gone: BTreeSet<PathBuf>,
+    /// It has listed one of the program's folders.
+    pub has_listed_folder: bool,
 }
 
 pub(crate) struct Walk<'a, F> {
@@ -165,7 +167,10 @@ impl<F: Files> Walk<'_, F> {
             }
             _ if active(Bug::ProtectIgnoresWrites) => self.watch(path, Watch::Entries, found)?,
             // Any file can be emptied and become a database while it stays open.
-            _ => self.watch(path, Watch::EntriesAndWrites, found)?,
+            _ => {
+                found.has_listed_folder = true;
+                self.watch(path, Watch::EntriesAndWrites, found)?;
+            }
         }
         unread.extend(self.files.entries(path)?);
         Ok(())

@@ -159,6 +159,9 @@ impl Captures {
         let mut driver = self.driver.locked();
         let revision = driver.machine.revision();
         let precedes_examination = matches!(input, Input::Joined(..));
+        if matches!(input, Input::Tick | Input::Responses | Input::Close) {
+            self.registry.rotations.begin_examination();
+        }
         let decision = driver.step(self.started.elapsed().as_millis() as u64, input);
         if let Some(files) = self.files.as_ref()
             && driver.machine.revision() != revision
@@ -183,6 +186,9 @@ impl Captures {
             // So may a database that the start has left to the first examination.
             None if precedes_examination => {}
             None => self.registry.rotations.settle(|| self.list()),
+        }
+        for name in self.registry.rotations.take_released() {
+            self.list().iter().filter(|it| it.name.relative == name).for_each(|it| it.capture.send_if_due());
         }
         let gap = driver.tree.as_ref().and_then(|tree| tree.gaps().next());
         *self.view.locked() = View {

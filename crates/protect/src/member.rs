@@ -204,9 +204,18 @@ impl Registry {
 struct Turn {
     registry: Weak<Registry>,
     name: String,
+    alarm: Sender<()>,
 }
 
 impl ReplacementGuard for Turn {
+    fn note_overwrite(&self) -> bool {
+        let Some(registry) = self.registry.upgrade() else { return false };
+        let waits = registry.rotations.note_overwrite(&self.name, || registry.is_closing.load(Ordering::SeqCst));
+        // Asks for an examination. The run may have ended.
+        _ = self.alarm.send(());
+        waits
+    }
+
     fn awaited_bytes(&self) -> Option<u64> {
         let registry = self.registry.upgrade()?;
         registry.rotations.awaited_bytes(&self.name, || registry.databases.locked().clone())
@@ -218,7 +227,7 @@ pub(crate) struct Launcher {
     pub setup: Setup,
     pub directory: Option<Directory>,
     pub registry: Arc<Registry>,
-    /// Signals that a database has a [`Database::stop_reason`], or can be concluded.
+    /// Signals that a database has a [`Database::stop_reason`], can be concluded, or was overwritten.
     pub alarm: Sender<()>,
     pub stop_program: Box<dyn Fn() + Send + Sync>,
     pub is_stopping: bool,
@@ -262,6 +271,8 @@ impl Launcher {
         setup.has_hung = name.ownership.has_hung.load(Ordering::SeqCst);
         if name.is_in_directory() {
             setup.root = self.directory.as_ref().map(|directory| directory.root.clone());
+            // A catalog orders the commits of its databases by itself.
+            setup.overwrite_guard = setup.file_guard.is_none().then(|| self.replacement_guard(&name));
         }
         setup.leaves_alone = name.matches(&self.left_alone);
         let options = Options { report: Arc::new(report), ..self.options.clone() };
@@ -270,7 +281,11 @@ impl Launcher {
 
     /// Makes the database of this name wait for those that may have the rows which it replaces.
     pub fn replacement_guard(&self, name: &Named) -> Arc<dyn ReplacementGuard> {
-        Arc::new(Turn { registry: Arc::downgrade(&self.registry), name: name.relative.clone() })
+        Arc::new(Turn {
+            registry: Arc::downgrade(&self.registry),
+            name: name.relative.clone(),
+            alarm: self.alarm.clone(),
+        })
     }
 
     pub fn complete(&self, launch: Launch, capture: Capture) -> Arc<Database> {

@@ -143,7 +143,9 @@ impl<M: Captured> Members<M> {
             Some(capture) if capture.is_file_replicated() => Upload::Replicated,
             Some(capture) => {
                 let health = capture.health();
-                let is_faulty = health.is_missing || health.cause.is_some_and(|cause| cause.class() != Class::Outage);
+                // A capture waits out a refusal as it does an outage.
+                let may_pass = |class| matches!(class, Class::Outage | Class::Denied | Class::Blocked);
+                let is_faulty = health.is_missing || health.cause.is_some_and(|cause| !may_pass(cause.class()));
                 // A file that was renamed again shows a fault too, until the next examination.
                 if (is_faulty || capture.has_no_commit()) && capture.logged_commit() == 0 && !capture.has_left() {
                     Upload::Stuck
@@ -166,6 +168,10 @@ struct Precedence {
 struct State {
     order: Order,
     precedences: Vec<Precedence>,
+    /// The members that were overwritten in place since the last examination began, which may have missed their archives.
+    unexamined: BTreeSet<String>,
+    /// Those whose commits are held back.
+    overwritten: BTreeSet<String>,
 }
 
 impl State {
@@ -207,6 +213,30 @@ impl Rotations {
         self.0.locked().order.ages.insert(name.to_owned(), age);
     }
 
+    /// Makes a member that stays wait for the new databases, unless no examination follows. Returns whether it does.
+    pub fn note_overwrite(&self, name: &str, is_closing: impl FnOnce() -> bool) -> bool {
+        let mut state = self.0.locked();
+        // Under the lock, so that the last examination cannot begin in between.
+        let waits = !is_closing();
+        state.unexamined.extend(waits.then(|| name.to_owned()));
+        waits
+    }
+
+    /// Precedes each examination. [`Self::settle`] must follow.
+    pub fn begin_examination(&self) {
+        let state = &mut *self.0.locked();
+        for name in std::mem::take(&mut state.unexamined) {
+            state.order.join(&name, true);
+            state.overwritten.insert(name);
+        }
+    }
+
+    /// The overwritten members whose wait has ended since the last call.
+    pub fn take_released(&self) -> BTreeSet<String> {
+        let State { order, overwritten, .. } = &mut *self.0.locked();
+        overwritten.extract_if(.., |name| !order.replacements.contains_key(name)).collect()
+    }
+
     /// Forgets what needs no wait. Every database that has been found must be among the members.
     pub fn settle<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) {
         let state = &mut *self.0.locked();
@@ -239,7 +269,10 @@ impl Rotations {
     pub fn awaited_bytes<M: Captured>(&self, name: &str, members: impl FnOnce() -> Vec<Arc<M>>) -> Option<u64> {
         // Every replacement polls this, and most wait for no other name.
         let members = LazyCell::new(|| Members::of(members()));
-        let State { order, precedences } = &mut *self.0.locked();
+        let State { order, precedences, unexamined, .. } = &mut *self.0.locked();
+        if unexamined.contains(name) {
+            return Some(0);
+        }
         // A member that has left may be about to join again, with a copy.
         let unsent = |it: &mut Precedence| {
             members.0.get(&it.member).map_or(Some(0), |member| member.capture().bytes_until(&mut it.commits))

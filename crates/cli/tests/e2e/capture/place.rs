@@ -158,6 +158,11 @@ impl Place {
         server
     }
 
+    pub fn control_bucket(&self, changes: serde_json::Value) {
+        let Holder::S3(bucket) = &self.holder else { panic!("it is not S3") };
+        bucket.control(changes);
+    }
+
     /// A directory goes down as an unmounted disk does.
     pub fn set_down(&mut self, is_down: bool) {
         let (mounted, unmounted) = (self.path("replica"), self.path("unmounted"));

@@ -255,3 +255,41 @@ fn file_that_is_rotated_back_to_its_name_after_a_restart_in_the_outage_is_sent()
     place.run("db restore URL copy/").ok();
     assert_eq!(databases(&place, "copy"), ["app.db 4", "archive.db 2", "other.db 3"]);
 }
+
+/// `overwrite` empties the database after its rows were copied to an archive, whose uploads are refused.
+fn assert_archive_comes_first(overwrite: impl FnOnce(&Place)) {
+    let place = Place::new(Kind::S3);
+    for (file, row) in [(LIVE, 1), ("empty.db", 7)] {
+        create(&place, file, row);
+    }
+    stock_write(&place.path(LIVE), &insert(2));
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    place.control_bucket(serde_json::json!({ "denied_part": "archive.db" }));
+    fs::copy(place.path(LIVE), place.path(ARCHIVE)).expect("it can be copied");
+    gated.capture.wait_for("lack a permission");
+    unseen(&gated, || overwrite(&place));
+    let client = respond(&gated);
+    // Long enough for an upload that does not wait.
+    std::thread::sleep(Duration::from_millis(1_500));
+    assert_eq!(place.restored("URL/app.db"), "1,2");
+    place.control_bucket(serde_json::json!({ "denied_part": null }));
+    assert_eq!(line(&client), Ok("saved\n".to_owned()));
+    assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", "1,2"]);
+}
+
+/// Regression: the archive counted as one that cannot be captured, so that no name had the confirmed rows.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replacement_waits_for_an_archive_that_the_bucket_refuses() {
+    assert_archive_comes_first(|place| rename(place, "empty.db", LIVE));
+}
+
+/// Regression: its capture went on, and so took no turn.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_is_overwritten_in_place_waits_for_its_archive() {
+    assert_archive_comes_first(|place| {
+        fs::copy(place.path("empty.db"), place.path(LIVE)).expect("it can be copied");
+    });
+}

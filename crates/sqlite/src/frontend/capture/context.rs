@@ -158,6 +158,10 @@ impl Context {
         self.setup.as_ref()?.claim_guard.as_deref()
     }
 
+    pub fn overwrite_guard(&self) -> Option<&Arc<dyn ReplacementGuard>> {
+        self.setup.as_ref()?.overwrite_guard.as_ref()
+    }
+
     pub fn replacement_guard(&self) -> Option<&Arc<dyn ReplacementGuard>> {
         self.setup.as_ref()?.replacement_guard.as_ref()
     }

@@ -41,6 +41,8 @@ pub struct Setup {
     pub claim_guard: Option<Arc<dyn ClaimGuard>>,
     /// Is asked before the file replaces the database that had its name.
     pub replacement_guard: Option<Arc<dyn ReplacementGuard>>,
+    /// Is asked before another database that was written over the file is sent.
+    pub overwrite_guard: Option<Arc<dyn ReplacementGuard>>,
     /// Present if the directory's other files are protected too.
     pub file_guard: Option<Arc<dyn FileGuard>>,
     /// The streams that a start has skipped, by file, if they hold only the start of a first commit. All clones share
@@ -109,6 +111,11 @@ pub trait ClaimGuard: std::fmt::Debug + Send + Sync {
 pub trait ReplacementGuard: std::fmt::Debug + Send + Sync {
     /// What must be uploaded first. `None` once the replacement may be logged.
     fn awaited_bytes(&self) -> Option<u64>;
+
+    /// Says that another database was written over the file, whose capture goes on. Returns whether that has to wait.
+    fn note_overwrite(&self) -> bool {
+        false
+    }
 }
 
 /// What a database must know of the files beside it.

@@ -56,6 +56,11 @@ impl Capture {
         Some(self.shared.mirror.get()?.engine.first_unsent_time()?.0)
     }
 
+    /// Sends the commits that its guard no longer holds back.
+    pub fn send_if_due(&self) {
+        self.release(0);
+    }
+
     /// Sends the commits up to this one, although later files may not be stored.
     pub fn release(&self, commit: u64) {
         let Some(Mirror { engine, replication, .. }) = self.shared.mirror.get() else { return };

@@ -112,10 +112,12 @@ impl Capture {
             self.await_stream(mirror.engine.last_lsn());
             mirror.require_running()?;
             // A replacement follows other uploads, so their progress is its own.
-            let guard = self.context.replacement_guard().filter(|_| mirror.engine.ceiling.get().is_some());
+            let guard = self.context.replacement_guard().or(self.context.overwrite_guard());
+            let guard = guard.filter(|_| mirror.engine.ceiling.get().is_some());
             let now_awaited = guard.and_then(|guard| guard.awaited_bytes());
             if std::mem::replace(&mut awaited_bytes, now_awaited) != now_awaited {
                 progressed_at = Instant::now();
+                self.send_if_due();
             }
             if mirror.engine.pending_bytes() < pending {
                 pending = mirror.engine.pending_bytes();

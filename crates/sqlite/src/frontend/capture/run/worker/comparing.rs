@@ -9,6 +9,7 @@ use crate::frontend::capture::decide::stray::{self, Verdict};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::source::{Ending, Source, Stray};
+use crate::local::engine::Ceiling;
 use crate::sys::guard::lock;
 use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
@@ -96,11 +97,30 @@ impl Worker {
         }
         let is_copy = changes.stray == Stray::WhileClosed && !changes.has_miss && !unnamed.is_empty();
         let logged = if is_copy || is_other_database(&before, &after) {
-            mirror.log_replacement(image, difference)
+            self.hold_back(mirror, || mirror.log_replacement(image, difference))
         } else {
             mirror.log_difference(image, &difference)
         };
         logged.map(|()| true).map_err(|failed| mirror.error(failed))
+    }
+
+    /// Keeps the replacement that `log` adds from its stream until the new databases are replicated. The program may have
+    /// copied the rows that it replaces into one of them.
+    fn hold_back<T>(&self, mirror: &Mirror, log: impl FnOnce() -> T) -> T {
+        let last_lsn = mirror.engine.last_lsn();
+        // The rows of a file that is still unsent are not confirmed. Each further wait would prolong the first.
+        let is_sent = mirror.engine.progress().acknowledged_lsn >= lock(&self.shared.queue).opened_lsn;
+        let Some(guard) = self.context.overwrite_guard().filter(|_| is_sent).cloned() else { return log() };
+        // First, because the order forgets a file that is replicated.
+        lock(&self.shared.queue).opened_lsn = last_lsn + 1;
+        if guard.note_overwrite() {
+            let is_open = Box::new(move || guard.awaited_bytes().is_none());
+            mirror.engine.ceiling.get_or_init(|| Ceiling { commit: last_lsn.into(), is_open });
+        }
+        let logged = log();
+        let last_lsn = mirror.engine.last_lsn();
+        lock(&self.shared.queue).opened_lsn = last_lsn;
+        logged
     }
 
     fn warn_if_slow(&mut self, time: Duration, source: &Source) {

@@ -162,7 +162,7 @@ fn round_waits_for_each_file_that_has_its_unstored_rows() {
                 continue;
             };
             let is_copied = name != other && random.below(3) == 0;
-            let last_path = if is_copied { Some(name) } else { Some(other).filter(|_| random.below(4) > 0) };
+            let last_path = if is_copied { Some(name) } else { (random.below(4) > 0).then_some(other) };
             let replaced = unstored.remove(other).unwrap_or_default();
             let mut removals = vec![(name, last_path, rows.clone())];
             if name != other && waiting.machine.members().contains_key(Path::new(other)) {

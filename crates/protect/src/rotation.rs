@@ -18,6 +18,8 @@ use std::sync::{Arc, Mutex};
 
 /// More replacements than this are taken for a restore of their folder, and are not sent one after the other.
 const ORDERED_REPLACEMENTS_MAX: usize = 16;
+/// How often an overwrite follows an arrival that has left. Scratch databases would otherwise keep it waiting for good.
+const FOLLOWED_DEPARTURES_MAX: u32 = 2;
 
 /// When a file was last changed. Within one tick of the clock, the larger file is more likely the archive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +61,8 @@ struct Order {
     replacements: BTreeMap<String, Option<BTreeSet<String>>>,
     /// The replacements that are not replicated yet, as they were when they joined. A catalog orders its own.
     ages: BTreeMap<String, Age>,
+    /// For each replacement that is an overwrite, how many such departures it has followed.
+    followed: BTreeMap<String, u32>,
 }
 
 impl Order {
@@ -86,6 +90,7 @@ impl Order {
 
     fn join(&mut self, name: &str, is_replacement: bool) {
         self.ages.remove(name);
+        self.followed.remove(name);
         // An arrival waits for no other, so that no two wait for each other.
         if is_replacement {
             self.arrivals.remove(name);
@@ -96,6 +101,11 @@ impl Order {
         }
     }
 
+    fn join_in_place(&mut self, name: &str) {
+        self.join(name, true);
+        self.followed.insert(name.to_owned(), 0);
+    }
+
     fn settle(&mut self, upload: impl Fn(&str) -> Upload) {
         let is_due = |name: &str| matches!(upload(name), Upload::Unsent(_) | Upload::Stuck);
         self.moves.retain(|_, new| is_due(new));
@@ -103,11 +113,17 @@ impl Order {
         self.ages.retain(|name, _| is_due(name));
         self.replacements.retain(|name, awaited| {
             // One that has left may have arrived under another name. Other later arrivals would make the wait endless.
-            awaited.take_if(|names| names.iter().any(|name| upload(name) == Upload::Missing));
+            let followed = self.followed.get_mut(name);
+            let may_follow = followed.as_ref().is_none_or(|count| **count < FOLLOWED_DEPARTURES_MAX);
+            let left = awaited.take_if(|names| may_follow && names.iter().any(|name| upload(name) == Upload::Missing));
+            if let Some(count) = followed.filter(|_| left.is_some()) {
+                *count += 1;
+            }
             let names = awaited.get_or_insert_with(|| self.arrivals.clone());
             names.retain(|name| self.arrivals.contains(name));
             is_due(name) && !names.is_empty()
         });
+        self.followed.retain(|name, _| self.replacements.contains_key(name));
     }
 
     fn awaited_bytes(&self, name: &str, upload: impl Fn(&str) -> Upload) -> Option<u64> {
@@ -226,7 +242,7 @@ impl Rotations {
     pub fn begin_examination(&self) {
         let state = &mut *self.0.locked();
         for name in std::mem::take(&mut state.unexamined) {
-            state.order.join(&name, true);
+            state.order.join_in_place(&name);
             state.overwritten.insert(name);
         }
     }
@@ -240,7 +256,7 @@ impl Rotations {
     /// Forgets what needs no wait. Every database that has been found must be among the members.
     pub fn settle<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) {
         let state = &mut *self.0.locked();
-        let Order { moves, arrivals, replacements, ages } = &state.order;
+        let Order { moves, arrivals, replacements, ages, .. } = &state.order;
         if moves.is_empty() && arrivals.is_empty() && replacements.is_empty() && ages.is_empty() {
             return;
         }
@@ -316,6 +332,21 @@ mod tests {
             order.settle(|name| uploads[name]);
             assert_eq!(order.awaited_bytes("app", |name| uploads[name]), awaited);
         }
+    }
+
+    #[test]
+    fn overwrite_outlasts_scratch_databases_that_keep_coming_and_going() {
+        let mut order = Order::default();
+        order.join_in_place("app");
+        let waits = (0..10).map(|number| {
+            let scratch = format!("scratch-{number}");
+            let upload =
+                |name: &str| if name == "app" || name == scratch { Upload::Unsent(1) } else { Upload::Missing };
+            order.join(&scratch, false);
+            order.settle(upload);
+            order.awaited_bytes("app", upload)
+        });
+        assert_eq!(waits.flatten().count(), 1 + FOLLOWED_DEPARTURES_MAX as usize);
     }
 
     #[test]

@@ -1,12 +1,14 @@
-//! The running captures: gives the driver its clock, its lock and its threads, and does the waits of a round.
+//! The running captures: gives the driver its clock, its lock and its threads.
+
+mod rounds;
 
 use crate::driver::{Driver, Host as _};
 use crate::error::{Error, Result};
 use crate::files::{HANDOVER_SILENCE, Members, Membership, Running};
 use crate::links::Links;
-use crate::machine::{Decision, Input, Member, Origin, Round, TICK_MS};
+use crate::machine::{Decision, Input, Origin, TICK_MS};
 use crate::member::successors::{self, Root};
-use crate::member::{Database, Launcher, Registry};
+use crate::member::{Database, Directory, Launcher, Registry};
 use crate::ownership::Ownership;
 use crate::roster::Roster;
 use crate::start::Ready;
@@ -15,7 +17,7 @@ use crate::tree::files::OsFiles;
 use crate::verdict;
 use highwater_base::Lock as _;
 use highwater_client::code::{Class, Coded as _};
-use highwater_sqlite::capture::{Capture, Condition, DirectoryStream};
+use highwater_sqlite::capture::{Condition, DirectoryStream};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::Receiver;
@@ -52,6 +54,7 @@ pub(crate) struct Captures {
     driver: Mutex<Driver<OsFiles, Launcher>>,
     view: Mutex<View>,
     registry: Arc<Registry>,
+    directory: Option<Directory>,
     stream: Option<Arc<DirectoryStream>>,
     pub ownerships: Vec<Arc<Ownership>>,
     pub files: Option<Running>,
@@ -74,6 +77,7 @@ impl Captures {
             files: ready.files.as_ref().map(Running::new),
             links,
             registry: launcher.registry.clone(),
+            directory: launcher.directory.clone(),
             driver: Mutex::new(Driver::new(ready.tree, launcher)),
             view: Mutex::default(),
             asked_at: Mutex::default(),
@@ -409,65 +413,6 @@ impl Captures {
         self.registry.rotations.settle(|| self.list());
         restarted
     }
-
-    /// Whether [`Self::await_replication`] would return `true` at once. This never waits, and is `false` if in doubt.
-    pub fn has_nothing_pending(&self) -> bool {
-        // The files come first: one that is empty again by now has left its contents in a commit.
-        self.files.as_ref().is_none_or(|files| files.barrier().has_nothing_pending())
-            && self.driver.try_lock().is_ok_and(|driver| driver.has_nothing_pending())
-    }
-
-    /// Waits until the streams have every commit so far. `false` after `timeout` without progress, or a stop.
-    pub fn await_replication(&self, timeout: Duration) -> bool {
-        // As in `has_nothing_pending`, the events of files are read before the databases are examined.
-        self.files.iter().for_each(|files| files.barrier().events(|_| ()));
-        let (mut input, mut postponed_at) = (Input::Responses, None);
-        loop {
-            input = match self.step(input) {
-                Decision::Release => return true,
-                Decision::Reset => return false,
-                Decision::AwaitSpace => {
-                    if postponed_at.get_or_insert_with(Instant::now).elapsed() >= timeout {
-                        return false;
-                    }
-                    std::thread::sleep(Duration::from_millis(TICK_MS));
-                    Input::Responses
-                }
-                Decision::AwaitReplication(round, mut members) => {
-                    // A wait for a database that waits for another would see no progress, and time out.
-                    members.sort_by_cached_key(|member| self.registry.rotations.rank(&member.handle.name.relative));
-                    let wait = self.files.as_ref().map(|files| files.barrier().begin_wait());
-                    let failed = await_all(members, timeout, self.files.as_ref());
-                    let lacks_files =
-                        failed.is_none() && wait.is_some_and(|wait| !wait.finish(timeout, &|| self.list()));
-                    if lacks_files {
-                        return false;
-                    }
-                    Input::Replicated(round, failed)
-                }
-                Decision::AwaitOwnership(round, oldest) => self.check_ownership(round, oldest, timeout),
-            };
-        }
-    }
-
-    fn check_ownership(
-        &self,
-        round: Round,
-        oldest: Option<Member<Arc<Database>>>,
-        timeout: Duration,
-    ) -> Input<Arc<Database>> {
-        if !self.check_last_start(timeout) {
-            return Input::Owned(round, false);
-        }
-        match oldest.filter(|member| !member.handle.capture.confirm_ownership(timeout)) {
-            Some(member) if !member.handle.capture.has_left() => Input::Owned(round, false),
-            // Its capture has ended meanwhile, which says nothing of other machines. After a start in an outage, only
-            // another member can show them.
-            Some(member) if self.registry.listed.get().is_none() => Input::Replicated(round, Some(member)),
-            // A renamed database is a new one too, and the response confirms that its old name is gone.
-            _ => Input::Owned(round, self.record_renames(timeout).is_ok()),
-        }
-    }
 }
 
 impl Members for Captures {
@@ -498,37 +443,4 @@ impl Members for Captures {
             self.step(Input::Failed(error));
         }
     }
-}
-
-/// Returns the member for which the wait failed.
-fn await_all(
-    members: Vec<Member<Arc<Database>>>,
-    timeout: Duration,
-    files: Option<&Running>,
-) -> Option<Member<Arc<Database>>> {
-    let (left, members): (Vec<_>, Vec<_>) = members.into_iter().partition(|member| member.has_left);
-    // All tickets first, so that the databases replicate at the same time.
-    let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket_for_response()));
-    Capture::send_together(members.iter().map(|member| &member.handle.capture).zip(tickets.iter().copied()));
-    // The successor of such a member waits for it, and so would show no progress.
-    if let Some(member) = left.into_iter().find(|member| !member.handle.capture.await_end(timeout)) {
-        return Some(member);
-    }
-    for (member, ticket) in members.into_iter().zip(tickets) {
-        let is_replicated = loop {
-            let progress = || files.map(|files| files.barrier().progress());
-            let (before, started) = (progress(), Instant::now());
-            let is_replicated = member.handle.capture.wait(ticket, timeout);
-            // Its commits wait for their files, so an upload of those is progress too.
-            let is_behind_files =
-                started.elapsed() >= timeout && progress() != before && member.handle.capture.health().cause.is_none();
-            if is_replicated || !is_behind_files {
-                break is_replicated;
-            }
-        };
-        if !is_replicated {
-            return Some(member);
-        }
-    }
-    None
 }

@@ -59,6 +59,11 @@ impl Debts {
         }
     }
 
+    /// The file of a member that stays has left its name. Any later member may have its commits.
+    pub fn note_stray(&mut self, file: &Path, id: u64) {
+        self.note_unplaced(self.lowest_horizon(file, id));
+    }
+
     fn note_unplaced(&mut self, horizon: u64) {
         self.unplaced = Some(self.unplaced.map_or(horizon, |other| other.min(horizon)));
     }
@@ -96,8 +101,12 @@ impl Debts {
 
     /// Whether a round with this horizon must wait for the member. [`Self::settle`] must precede this.
     pub fn is_awaited(&self, file: &Path, id: u64, horizon: u64) -> bool {
+        self.lowest_horizon(file, id) <= horizon
+    }
+
+    fn lowest_horizon(&self, file: &Path, id: u64) -> u64 {
         let inherited = self.of_names.get(file).into_iter().flat_map(NameDebts::values).chain(self.of_members.get(&id));
-        inherited.copied().fold(id, u64::min) <= horizon
+        inherited.copied().fold(id, u64::min)
     }
 }
 

@@ -9,6 +9,10 @@
 //! A *round* is a group of responses that the gate holds. It examines the directory, waits for the members that are
 //! awake or have left, and, if one of them is new, for proof that no other machine has started.
 
+mod messages;
+
+pub(crate) use messages::{Changes, Decision, Input, Member, Origin, Output, Purpose, Removal, Round, Unlogged};
+
 use crate::config::DATABASES_MAX;
 use crate::debts::{Debts, Whereabouts};
 use crate::error::Error;
@@ -25,156 +29,6 @@ const LAST_CLOSE_MS: u64 = 1_000;
 const RECHECK_MS: u64 = 5_000;
 /// Each of 1,000 sleeping databases is checked about once a minute.
 const CHECKS_PER_TICK: usize = 4;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Origin {
-    /// The command line names it.
-    Named,
-    /// The start found it in the directory, or restored it.
-    Found,
-    /// The program created it.
-    Created,
-}
-
-/// A member with the driver's handle on it. A file that is deleted and created again gets another ID.
-#[derive(Debug, Clone)]
-pub(crate) struct Member<H> {
-    pub id: u64,
-    pub file: PathBuf,
-    pub origin: Origin,
-    /// A round waits for its end, and takes no ticket.
-    pub has_left: bool,
-    pub handle: H,
-}
-
-/// What an examination of the directory has found.
-#[derive(Debug, Default)]
-pub(crate) struct Changes {
-    /// The members whose files may have changed.
-    pub touched: BTreeSet<PathBuf>,
-    /// The members whose databases have only been opened.
-    pub opened: BTreeSet<PathBuf>,
-    /// The databases that are not members.
-    pub created: BTreeSet<PathBuf>,
-    /// A member may be gone or replaced.
-    pub has_removal: bool,
-    /// Only the events that have come since can confirm a finding.
-    pub is_provisional: bool,
-}
-
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Round {
-    /// How many databases the program had created or renamed when the round last chose its members.
-    created: u64,
-    /// The same when it first chose them. It may not have waited for later ones, and so does not confirm them.
-    created_at_start: u64,
-    /// How many members had joined by then. Those had every commit that precedes its responses.
-    joined: u64,
-}
-
-/// A member whose file has left its name.
-#[derive(Debug)]
-pub(crate) struct Removal {
-    pub file: PathBuf,
-    /// Where that is, or was when it was deleted. `None` if it may be anywhere.
-    pub last_path: Option<PathBuf>,
-    /// It is captured under a new name, which may have joined long before. A response confirms that the old one is gone.
-    pub is_rename: bool,
-}
-
-/// Why the directory is examined.
-#[derive(Debug, Clone)]
-pub(crate) enum Purpose {
-    Tick,
-    Round,
-    /// A round has waited in vain for this member.
-    Retry {
-        round: Round,
-        id: u64,
-        file: PathBuf,
-    },
-    Close,
-}
-
-#[derive(Debug)]
-pub(crate) enum Input<H> {
-    Tick,
-    /// The gate has read responses from the program.
-    Responses,
-    /// The result of [`Decision::AwaitReplication`]: the member for which the wait failed, if any.
-    Replicated(Round, Option<Member<H>>),
-    /// The result of [`Decision::AwaitOwnership`].
-    Owned(Round, bool),
-    Joined(PathBuf, Origin, H),
-    Examined(Purpose, Changes),
-    /// The program has renamed a file while it was examined. The files of removed members have left these names again.
-    Outrun(BTreeSet<PathBuf>),
-    Settled(Purpose),
-    Removed(Removal),
-    /// Its database has left its name while it was open, and has had no commit since. It is removed once it is closed.
-    Lingers(PathBuf),
-    /// The end of the member with this ID is complete. `is_stored` says that its stream has a state of its file.
-    Concluded {
-        id: u64,
-        is_stored: bool,
-    },
-    /// A new database cannot join before the directory is examined again.
-    Vanished,
-    /// A new database cannot join until its disk has more space. Each examination finds it again.
-    Postponed(PathBuf, Error),
-    /// It has had nothing to do for a while.
-    Idle(PathBuf),
-    Slept(PathBuf),
-    /// It may have work although its files have not changed.
-    Unsettled(PathBuf),
-    /// Its capture cannot continue.
-    Stopped(Member<H>, Error),
-    Failed(Error),
-    /// The program has ended.
-    Close,
-}
-
-/// The driver performs these in order, and gives the machine each result before it goes on.
-#[derive(Debug)]
-pub(crate) enum Output<H> {
-    /// Results in `Examined`.
-    Examine {
-        purpose: Purpose,
-        rechecks: bool,
-    },
-    Wake(Member<H>),
-    /// Results in `Removed` if its file is gone and closed, or in `Lingers`.
-    RemoveIfDeleted(Member<H>),
-    /// Results in `Concluded` if this member that has left has nothing more to send.
-    Conclude(Member<H>),
-    /// Precedes the starts of these files, because each start changes a folder and would prolong the next wait.
-    AwaitFolders(BTreeSet<PathBuf>),
-    /// Results in `Joined`, `Vanished` or `Postponed`.
-    Start(PathBuf),
-    /// Results in `Outrun` if a file that the examination has met may be elsewhere by now.
-    Verify,
-    /// Results in `Settled`.
-    Settle(Purpose),
-    /// Results in `Slept` if it is watched, and the stream has all its commits.
-    TrySleep(Member<H>),
-    /// Results in `Unsettled` if it must be woken.
-    CheckSleep(Member<H>),
-    StopProgram,
-    Decide(Decision<H>),
-}
-
-/// What happens to a round next. The waits run beside the machine.
-#[derive(Debug)]
-pub(crate) enum Decision<H> {
-    /// Wait until the streams have what these members have committed so far.
-    AwaitReplication(Round, Vec<Member<H>>),
-    /// Ask whether the directory's last start is this one, and this member's stream is still its own.
-    AwaitOwnership(Round, Option<Member<H>>),
-    /// A new database has commits and no capture. Wait for a tick, and begin the round again.
-    AwaitSpace,
-    Release,
-    Reset,
-}
 
 struct Stop {
     at_ms: u64,
@@ -281,12 +135,15 @@ impl<H: Clone> Machine<H> {
             Input::Tick if self.is_open() => self.examine(now_ms, Purpose::Tick),
             Input::Close if !self.has_ended => self.examine(now_ms, Purpose::Close),
             Input::Tick | Input::Close => Vec::new(),
-            Input::Responses | Input::Replicated(..) | Input::Owned(..) if !self.is_open() => decide(Decision::Reset),
+            Input::Responses | Input::Replicated(..) | Input::Passed(..) | Input::Owned(..) if !self.is_open() => {
+                decide(Decision::Reset)
+            }
             Input::Responses => self.examine(now_ms, Purpose::Round),
             Input::Replicated(_, Some(Member { has_left: true, .. })) => decide(Decision::Reset),
             Input::Replicated(round, Some(Member { id, file, .. })) => {
                 self.examine(now_ms, Purpose::Retry { round, id, file })
             }
+            Input::Passed(round, unlogged) => self.examine(now_ms, Purpose::Trace(round, unlogged)),
             // A rename is recorded with the final end of its old stream, which only its conclusion notes.
             Input::Replicated(round, None) => self.conclude().chain(decide(self.after_replication(round))).collect(),
             Input::Owned(_, false) => decide(Decision::Reset),
@@ -364,7 +221,8 @@ impl<H: Clone> Machine<H> {
         // No event shows the close of a database that was deleted while it was open.
         let has_stopped = !self.lingering.is_empty() || !self.stopped.is_empty();
         self.lingering.clear();
-        let may_have_closed = has_stopped || matches!(purpose, Purpose::Retry { .. } | Purpose::Close);
+        let may_have_closed =
+            has_stopped || matches!(purpose, Purpose::Retry { .. } | Purpose::Trace(..) | Purpose::Close);
         // Before the starts, because a capture folder may have moved with its database.
         if changes.has_removal || may_have_closed || !changes.created.is_empty() {
             outputs.extend(self.awake().cloned().map(Output::RemoveIfDeleted));
@@ -397,6 +255,9 @@ impl<H: Clone> Machine<H> {
             self.must_examine_again = false;
             return self.examine(now_ms, purpose);
         }
+        if let Purpose::Trace(_, unlogged) = &purpose {
+            self.trace_lingering(unlogged);
+        }
         if self.postponed.is_empty() {
             let ids = self.members.values().map(|member| member.id);
             self.debts.settle(|file| self.members.get(file).map(|member| member.id), ids);
@@ -404,18 +265,33 @@ impl<H: Clone> Machine<H> {
         match purpose {
             Purpose::Tick => self.tick(now_ms),
             Purpose::Retry { id, file, .. } if self.is_member(id, &file) => decide(Decision::Reset),
-            Purpose::Round | Purpose::Retry { .. } if !self.postponed.is_empty() => decide(Decision::AwaitSpace),
+            Purpose::Round | Purpose::Retry { .. } | Purpose::Trace(..) if !self.postponed.is_empty() => {
+                decide(Decision::AwaitSpace)
+            }
             // Of a database that the program has deleted meanwhile, only the commits that were logged are awaited.
             Purpose::Round => self.await_replication(Round {
                 created: self.created,
                 created_at_start: self.created,
                 joined: self.joined,
+                copy_searches: 0,
             }),
-            Purpose::Retry { round, .. } => self.await_replication(Round { created: self.created, ..round }),
+            Purpose::Retry { round, .. } | Purpose::Trace(round, _) => {
+                self.await_replication(Round { created: self.created, ..round })
+            }
             Purpose::Close => {
                 self.has_ended = true;
                 // No stream has the commits of a database that has never joined.
                 self.postponed.pop_first().map_or_else(Vec::new, |(_, error)| self.stop_program(error))
+            }
+        }
+    }
+
+    /// A member stays while its file is open, so no removal passes its debt on.
+    fn trace_lingering(&mut self, unlogged: &Unlogged) {
+        for (id, file) in &unlogged.files {
+            if let Some(member) = self.members.get_mut(file).filter(|member| member.id == *id && !member.is_traced) {
+                member.is_traced = true;
+                self.debts.note_stray(file, *id);
             }
         }
     }
@@ -470,7 +346,7 @@ impl<H: Clone> Machine<H> {
         self.joined += 1;
         self.created += u64::from(origin == Origin::Created);
         self.awake.insert(file.clone());
-        let member = Member { id: self.joined, file: file.clone(), origin, has_left: false, handle };
+        let member = Member { id: self.joined, file: file.clone(), origin, has_left: false, is_traced: false, handle };
         let earlier = self.members.insert(file, member);
         assert!(earlier.is_none(), "a file has one capture");
         Vec::new()

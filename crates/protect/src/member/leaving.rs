@@ -204,6 +204,7 @@ impl Launcher {
         for database in self.registry.list_left() {
             self.conclude_within(&database, Duration::MAX);
         }
+        self.setup.close_spare_mirrors();
         self.leftovers.remove_all();
     }
 
@@ -223,6 +224,9 @@ impl Launcher {
         let left = self.registry.left.locked().extract_if(.., |it| Arc::ptr_eq(&it.database, database)).next();
         let Some(left) = left else { return true };
         let has_successor = self.registry.databases.locked().iter().any(|it| it.name.file == name.file);
+        if !has_successor {
+            self.setup.close_spare_mirror(&name.file);
+        }
         if let Some(folder) = capture.conclude().filter(|_| !has_successor) {
             self.leftovers.add(&name.file, folder);
             if !left.was_busy {

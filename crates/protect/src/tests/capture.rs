@@ -147,6 +147,16 @@ impl Capture {
         !self.is_fenced && !disk.files.contains_key(&self.file) && self.inode.is_some_and(is_unchanged)
     }
 
+    /// Whether it has noticed that its closed file has left a vacant name before its stream was bound.
+    pub fn has_left_unlogged(&self, disk: &Disk) -> bool {
+        let is_closed = self.inode.is_some_and(|inode| !disk.inodes[inode].is_open);
+        self.stop.is_some()
+            && !self.is_fenced
+            && self.replicator.is_none()
+            && is_closed
+            && !disk.files.contains_key(&self.file)
+    }
+
     /// Whether it has left, and will send nothing more.
     pub fn has_ended(&self) -> bool {
         self.has_left && (self.is_fenced || self.progress().acknowledged_lsn == self.log.0.len() as u64)

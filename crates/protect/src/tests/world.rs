@@ -7,7 +7,7 @@ use super::disk::{Content, Disk, ROOT, SharedDisk};
 use super::program::{EXCLUDED, NESTED, Program};
 use crate::driver::{Driver, Host};
 use crate::error::{Error, Result};
-use crate::machine::{Decision, Input, Member, Origin, Round, TICK_MS};
+use crate::machine::{Decision, Input, Member, Origin, Round, TICK_MS, Unlogged};
 use crate::tree::Tree;
 use crate::tree::classify::with_suffix;
 use crate::tree::exclude::Exclusions;
@@ -179,7 +179,7 @@ enum Waiter {
 }
 
 enum Wait {
-    Replication(Round, Vec<(Member<Handle>, Hold)>),
+    Replication(Round, Vec<(Member<Handle>, Hold)>, Unlogged),
     Ownership(Round),
     Space,
 }
@@ -374,15 +374,15 @@ impl World {
                     (member, Hold::new(ticket, GATE_TIMEOUT_MS))
                 };
                 let holds = members.into_iter().map(hold).collect();
-                self.held.push((waiter, Wait::Replication(round, holds)));
+                self.held.push((waiter, Wait::Replication(round, holds, Unlogged::default())));
             }
         }
         Ok(())
     }
 
     fn continue_round(&mut self, waiter: Waiter, wait: Wait) -> Checked {
-        let (round, mut holds) = match wait {
-            Wait::Replication(round, holds) => (round, holds),
+        let (round, mut holds, mut unlogged) = match wait {
+            Wait::Replication(round, holds, unlogged) => (round, holds, unlogged),
             Wait::Space => return self.step_round(waiter, Input::Responses),
             Wait::Ownership(round) => {
                 if self.taken_over_at.is_some() && !self.is_down {
@@ -397,6 +397,12 @@ impl World {
                 capture if member.has_left => {
                     hold.step(self.now_ms, Progress { is_stopped: false, ..capture.progress() })
                 }
+                // As in production, such a file counts as a temporary one.
+                capture if capture.has_left_unlogged(&self.disk.borrow()) => {
+                    let path = capture.inode.and_then(|inode| self.disk.borrow().path_of(inode));
+                    unlogged.add(&member, path.is_some_and(|path| !is_in(EXCLUDED, &path)));
+                    hold::Decision::Release
+                }
                 // As in production, only once it has noticed the deletion.
                 capture if capture.progress().is_stopped && capture.lingers(&self.disk.borrow()) => hold
                     .step(self.now_ms, Progress { logged_ticket: u64::MAX, is_stopped: false, ..capture.progress() }),
@@ -407,12 +413,12 @@ impl World {
                 hold::Decision::Reset => return self.step_round(waiter, Input::Replicated(round, Some(member))),
                 hold::Decision::AwaitLog | hold::Decision::AwaitStream(_) => {
                     holds.push((member, hold));
-                    self.held.push((waiter, Wait::Replication(round, holds)));
+                    self.held.push((waiter, Wait::Replication(round, holds, unlogged)));
                     return Ok(());
                 }
             }
         }
-        self.step_round(waiter, Input::Replicated(round, None))
+        self.step_round(waiter, unlogged.into_input(round))
     }
 
     fn release(&mut self, shown: &Shown) -> Checked {

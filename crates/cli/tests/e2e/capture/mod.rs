@@ -30,6 +30,7 @@ mod forms;
 mod full_disks;
 mod gate;
 mod harm;
+mod held_responses;
 mod hidden_logs;
 mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]

@@ -5,7 +5,9 @@ use super::gate::{line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::vacated::rename;
+use crate::content::stock_write;
 use crate::fixture::wait_for;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::SeqCst;
@@ -157,4 +159,54 @@ fn save_during_the_check_of_ownership_resets_no_response() {
     std::thread::sleep(Duration::from_millis(300));
     *held() = None;
     assert_eq!(line(&client), Ok("saved\n".to_owned()));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replacement_keeps_the_mirror() {
+    for flags in ["", "--files"] {
+        let place = Place::new(Kind::Server);
+        create(&place, SAVED, 1);
+        let gated = place.gated(&format!("URL data/ {flags}"));
+        confirm(&gated);
+        let mirror = std::fs::File::open(place.path("data/saved.db-capture/mirror")).unwrap();
+        for row in 2..6 {
+            create(&place, "built.db", row);
+            if row % 2 == 0 {
+                rename(&place, "built.db", SAVED);
+            } else {
+                std::fs::write(place.path(SAVED), "").unwrap();
+                // Capture sees the empty file, as it may while a large one is being saved.
+                std::thread::sleep(Duration::from_millis(5));
+                std::fs::copy(place.path("built.db"), place.path(SAVED)).unwrap();
+                std::fs::remove_file(place.path("built.db")).unwrap();
+            }
+            confirm(&gated);
+            assert_eq!(mirror.metadata().unwrap().nlink(), 1, "{flags} {row}");
+            assert_eq!(stored_row(&place), row);
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn commits_of_a_replacement_wait_for_the_files_before_them() {
+    let place = Place::new(Kind::Server);
+    create(&place, SAVED, 1);
+    let gated = place.gated("URL data/ --files");
+    confirm(&gated);
+    create(&place, "built.db", 2);
+    rename(&place, "built.db", SAVED);
+    confirm(&gated);
+    place.link.holds_uploads.store(true, SeqCst);
+    stock_write(&place.path("noise.db"), "CREATE TABLE t AS SELECT randomblob(1000000)");
+    std::fs::write(place.path("data/upload"), &std::fs::read(place.path("noise.db")).unwrap()[1..]).unwrap();
+    stock_write(&place.path(SAVED), "UPDATE t SET n = 3");
+    let client = respond(&gated);
+    // Long enough for a commit that does not wait.
+    std::thread::sleep(Duration::from_secs(1));
+    assert_eq!(stored_row(&place), 2);
+    place.link.holds_uploads.store(false, SeqCst);
+    assert_eq!(line(&client), Ok("saved\n".to_owned()));
+    assert_eq!(stored_row(&place), 3);
 }

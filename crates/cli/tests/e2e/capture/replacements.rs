@@ -208,7 +208,7 @@ fn open_replica_reads_the_schema_of_a_replacement_that_a_start_logs() {
         let rows = || reader.query_row(ROWS, [], |row| row.get::<_, String>(0)).unwrap();
         assert_eq!(rows(), "1");
         // The run can then only record the replacement, because logging it begins with a request.
-        *place.link.refused_request.lock().unwrap() = Some("HEAD ");
+        *place.link.refused_request.lock().unwrap() = Some("");
         fs::rename(place.path("2.db"), place.path(FILE)).unwrap();
         gated.capture.wait_for("unreachable");
         drop(gated);

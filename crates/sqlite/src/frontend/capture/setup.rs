@@ -1,6 +1,7 @@
 //! How a capture is used, besides its options.
 
 use super::end::End;
+use super::mirror::spare::Spares;
 use super::options::CaptureError;
 use super::stream_end::StreamEnd;
 use crate::formats::meta::Meta;
@@ -62,9 +63,7 @@ pub struct Setup {
     pub new_directories: Arc<Mutex<BTreeSet<PathBuf>>>,
     /// The last database under each name that was deleted or replaced during this run.
     pub(super) predecessors: Arc<Mutex<BTreeMap<PathBuf, Predecessor>>>,
-    /// The commit of each name's mirror that was downloaded for a replacement, found to have no other writer, and not
-    /// opened since.
-    pub(super) unused_downloads: Arc<Mutex<BTreeMap<PathBuf, u64>>>,
+    pub(super) spares: Arc<Spares>,
     /// The captures whose databases have left their names, until they are concluded.
     pub(super) ends: Arc<Mutex<Vec<Arc<End>>>>,
 }

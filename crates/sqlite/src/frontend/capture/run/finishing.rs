@@ -37,7 +37,8 @@ impl Capture {
     pub fn finish_within(&self, timeout: Duration) -> Result<Finished> {
         // A sidecar can end before the program closes a database that it has deleted. No awaited commit is missing then.
         let captured = self.end_worker().or_else(|error| if self.lingers() { Ok(()) } else { Err(error) });
-        self.send_and_close(captured, timeout, &|| true)
+        let sent = self.send(&captured, timeout, &|| true);
+        self.close(captured, sent)
     }
 
     /// After this, the mirror gets no further commit.
@@ -50,15 +51,8 @@ impl Capture {
     }
 
     /// It waits out an outage beyond `timeout`, until `gives_up` says otherwise.
-    pub(super) fn send_and_close(
-        &self,
-        captured: Result<()>,
-        timeout: Duration,
-        gives_up: &dyn Fn() -> bool,
-    ) -> Result<Finished> {
-        let Some(mirror) = self.shared.mirror.get() else {
-            return captured.map(|()| Finished { commits: 0, lsn: 0 });
-        };
+    pub(super) fn send(&self, captured: &Result<()>, timeout: Duration, gives_up: &dyn Fn() -> bool) -> Result<()> {
+        let Some(mirror) = self.shared.mirror.get() else { return Ok(()) };
         let mut sent = self.send_pending(mirror, timeout, gives_up);
         if captured.is_ok() && sent.is_ok() {
             sent = self.repair_bucket(mirror);
@@ -68,6 +62,14 @@ impl Capture {
         if sent.is_ok() && (mirror.replication.needs_repair() || may_be_due) {
             mirror.snapshots.finish(SNAPSHOT_TIMEOUT);
         }
+        sent
+    }
+
+    /// Takes the results of [`Self::end_worker`] and [`Self::send`].
+    pub(super) fn close(&self, captured: Result<()>, sent: Result<()>) -> Result<Finished> {
+        let Some(mirror) = self.shared.mirror.get() else {
+            return captured.map(|()| Finished { commits: 0, lsn: 0 });
+        };
         // After a failure the application may go on without protection, which the server must report.
         if captured.is_ok() && sent.is_ok() {
             mirror.owner.close();

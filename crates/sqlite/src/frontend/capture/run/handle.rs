@@ -461,7 +461,9 @@ impl Capture {
         let Some(mirror) = self.shared.mirror.get() else { return progress };
         let replicated = mirror.engine.progress();
         let may_not_claim = self.context.claim_guard().is_some_and(|guard| guard.has_refused());
-        let sends_no_more = may_not_claim || mirror.engine.stop_reason().is_some() || self.is_held_for_good(mirror);
+        // A database that was deleted after the ticket may have ended before the wait for it begins.
+        let has_failed = mirror.engine.stop_reason().is_some() && !mirror.has_ended_in_order();
+        let sends_no_more = may_not_claim || has_failed || self.is_held_for_good(mirror);
         Progress {
             acknowledged_lsn: replicated.acknowledged_lsn,
             acknowledged_bytes: replicated.acknowledged.0,

@@ -8,6 +8,7 @@ use super::handle::Capture;
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::end::{End, Outcome, Remains};
 use crate::frontend::capture::folder::UnusedFolder;
+use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::setup::Predecessor;
 use crate::sys::guard::lock;
 use std::cell::Cell;
@@ -17,6 +18,8 @@ use std::time::{Duration, Instant};
 
 /// How often a wait for an end looks for progress.
 const PROGRESS_POLL: Duration = Duration::from_millis(100);
+/// After this many of those without a response, the next file of its name downloads the stream.
+const OWNERSHIP_POLLS_MAX: u32 = 20;
 
 impl Capture {
     /// Ends the capture of a closed file that [has left](Self::has_left). The stream stays. Capture's directory is
@@ -26,6 +29,7 @@ impl Capture {
     pub fn finish_deleted(&self) -> Result<()> {
         self.leave();
         self.send_rest(&|| true);
+        self.context.setup.iter().for_each(|setup| setup.close_spare_mirror(self.context.member_path()));
         if let Some(folder) = self.conclude() {
             folder.remove();
         }
@@ -80,15 +84,22 @@ impl Capture {
         if self.departure().is_some_and(|departure| departure.may_be_rename()) {
             self.await_claim(is_closing);
         }
+        // Before the sending, because a response's thread may still be logging frames.
+        let is_idle = !lock(&self.shared.queue).machine.progress().is_working;
+        let mirror = self.shared.mirror.get();
+        let has_to_send = mirror.is_some_and(|mirror| mirror.engine.pending_bytes() > 0);
         let is_deferred = Cell::new(false);
         let gives_up = || {
             is_deferred.set(is_closing());
             is_deferred.get()
         };
-        // It reports that the file is gone.
-        drop(self.send_and_close(captured, self.context.options.timeout, &gives_up));
-        let mirror = self.shared.mirror.get();
-        if let Some(mirror) = mirror {
+        let sent = self.send(&captured, self.context.options.timeout, &gives_up);
+        let may_hand_over = is_idle && sent.is_ok() && self.is_replaced(end);
+        // In an outage, the next file must stay unlogged, so that a start can still undo its rotation as a whole.
+        let hand_over = |mirror: &Mirror| may_hand_over && (has_to_send || is_owner(mirror)) && mirror.hand_over().is_ok();
+        if let Some(mirror) = mirror.filter(|mirror| !hand_over(mirror)) {
+            // It reports that the file is gone.
+            drop(self.close(captured, sent));
             mirror.owner.close();
         }
         self.record_successor();
@@ -102,6 +113,12 @@ impl Capture {
         } else {
             Remains::Unsent
         }
+    }
+
+    /// Whether another file has its name, and its own is under no other. The record of a rename needs a stream that ends.
+    fn is_replaced(&self, end: &End) -> bool {
+        let is_gone = !end.has_moved || self.departure().is_some_and(|departure| !departure.may_be_rename());
+        self.context.root().is_some() && !end.is_rebuilt && is_gone && self.context.file_in_place().is_some()
     }
 
     /// A start honors a rename only at the exact end of the old stream, which a claim that arrived later would move.
@@ -159,4 +176,13 @@ impl Capture {
         let is_removable = is_unused(end) && lock(&self.context.awaited_ends).iter().all(is_unused);
         is_removable.then(|| UnusedFolder(self.context.clone()))
     }
+}
+
+/// Asks whether its stream is still its own. `false` after the first failed request.
+fn is_owner(mirror: &Mirror) -> bool {
+    let is_trouble_free = || mirror.replication.trouble().is_empty();
+    let point = (mirror.is_claimed() && is_trouble_free()).then(|| mirror.replication.sync_point());
+    let Some(Ok(point)) = point else { return false };
+    let polls = (0..OWNERSHIP_POLLS_MAX).take_while(|_| is_trouble_free());
+    polls.map(|_| mirror.replication.wait(point, Some(PROGRESS_POLL))).any(|result| result.is_ok())
 }

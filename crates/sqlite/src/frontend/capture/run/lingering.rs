@@ -68,6 +68,16 @@ impl Capture {
         self.shared.source().is_some_and(|source| source.reader().successor == Some(Successor::Supplied))
     }
 
+    /// Whether its file has left its name with commits that it has not logged. A [wait](Self::wait) may pass those, so the
+    /// caller must look for them under other names.
+    #[must_use]
+    pub fn has_left_unlogged(&self) -> bool {
+        let queue = lock(&self.shared.queue);
+        let Some(source) = &queue.source else { return false };
+        let has_left = matches!(source.reader().state.ending(), Some(Ending::Left { .. }));
+        has_left && !logged_mark(&queue).is_some_and(|mark| mark.is_last(&*source.database).unwrap_or(false))
+    }
+
     /// The count of commits that a file which has left its name may have. `None` if it may have more.
     fn final_mark(&self, queue: &Queue) -> Option<Mark> {
         let setup = self.context.setup.as_ref().filter(|setup| setup.root.is_some())?;
@@ -76,15 +86,13 @@ impl Capture {
         if !matches!(reader.state.ending(), Some(Ending::Left { .. })) {
             return None;
         }
-        let logged_ticket = queue.machine.progress().logged_ticket;
-        let logged = queue.last_seen.clone().filter(|(_, ticket)| *ticket <= logged_ticket).map(|(mark, _)| mark);
         // Without a gate no commit is confirmed, and stopping the program would not bring an earlier one back. A file that
         // is gone before its first state was logged counts as a temporary one, whether or not capture had opened it.
         let is_awaited = setup.has_gate && self.shared.mirror.get().is_some();
         // A response also waits for the capture of a new name.
         let is_under_new_name = |mark: &Mark| reader.is_captured_elsewhere && mark.is_checkpointed();
         let at_departure = reader.mark_at_departure.clone().filter(|mark| !is_awaited || is_under_new_name(mark));
-        logged.into_iter().chain(at_departure).find(|mark| mark.is_last(&*source.database).unwrap_or(false))
+        logged_mark(queue).into_iter().chain(at_departure).find(|mark| mark.is_last(&*source.database).unwrap_or(false))
     }
 
     /// The machine's progress. It logs no ticket after a deletion, but none can stand for an awaited commit then.
@@ -97,4 +105,10 @@ impl Capture {
         }
         progress
     }
+}
+
+/// The count of commits that the mirror has, as far as that is known.
+fn logged_mark(queue: &Queue) -> Option<Mark> {
+    let logged_ticket = queue.machine.progress().logged_ticket;
+    queue.last_seen.clone().filter(|(_, ticket)| *ticket <= logged_ticket).map(|(mark, _)| mark)
 }

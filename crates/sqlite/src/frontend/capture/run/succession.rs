@@ -8,6 +8,7 @@ use crate::frontend::capture::folder;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::mirror::own::OwnMirror;
+use crate::frontend::capture::mirror::spare::Spare;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::setup::Predecessor;
@@ -42,13 +43,10 @@ pub(crate) fn take_folder(context: &Context) -> bool {
     has_come_with_file
 }
 
-/// Waits until the earlier captures of this name have sent their last commits, and takes their mirror away. An append
-/// of theirs that followed the download would look like another machine's. An unused download becomes `own` instead.
-pub(crate) fn await_ends(context: &Context, source: &Source, own: &mut OwnMirror) -> Result<()> {
+/// Waits until the earlier captures of this name have sent their last commits. Returns their mirror if it can go on, and
+/// otherwise takes it away. An append of theirs that followed a download would look like another machine's.
+pub(crate) fn await_ends(context: &Context, source: &Source) -> Result<Option<Spare>> {
     let ends = lock(&context.awaited_ends).clone();
-    if ends.is_empty() {
-        return Ok(());
-    }
     let mut recorded = Vec::new();
     for end in &ends {
         while end.outcome.wait(TURN_POLL).is_none() {
@@ -67,12 +65,9 @@ pub(crate) fn await_ends(context: &Context, source: &Source, own: &mut OwnMirror
             "is not replicated, because the database that it replaces has unsent commits; the next start sends both";
         return Err(context.error(Code::Unreachable, text));
     }
-    // A program may replace its database again and again before a download ends, so each file must not begin a new one.
-    if let Some(lsn) = unused_download(context)
-        && context.has_mirror()?
-    {
-        *own = OwnMirror::Made { lsn };
-    } else {
+    let mut spare = Spare::take(context);
+    let has_lost_spare = spare.take_if(|spare| !spare.is_intact()).map(Spare::into_mirror).is_some();
+    if spare.is_none() && (has_lost_spare || !ends.is_empty()) {
         if ends.iter().all(|end| end.outcome.is(Remains::Unused)) {
             folder::remove_unused_mirror(context);
         }
@@ -83,12 +78,12 @@ pub(crate) fn await_ends(context: &Context, source: &Source, own: &mut OwnMirror
     for end in lock(&context.awaited_ends).drain(..) {
         end.outcome.set(Remains::Cleared);
     }
-    Ok(())
+    Ok(spare)
 }
 
 /// Clears a capture folder that was left behind, or was copied or moved here with its database.
 pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
-    set_unused_download(context, None);
+    drop(Spare::take(context).map(Spare::into_mirror));
     if context.has_mirror()? {
         rebuild::retire(context, false)?.delete_if_sent(context);
     }
@@ -136,49 +131,33 @@ pub(crate) fn resume(context: &Context) {
     }
 }
 
-fn unused_download(context: &Context) -> Option<u64> {
-    lock(&context.setup.as_ref()?.unused_downloads).get(context.member_path()).copied()
-}
-
-fn set_unused_download(context: &Context, lsn: Option<u64>) {
-    if let Some(setup) = &context.setup {
-        let mut downloads = lock(&setup.unused_downloads);
-        downloads.remove(context.member_path());
-        downloads.extend(lsn.map(|lsn| (context.member_path().to_owned(), lsn)));
-    }
-}
-
-/// Makes a mirror of what the predecessor has left in the stream, if that is a whole commit. `own` records it.
-pub(crate) fn download(context: &mut Context, url: &str, predecessor: &Predecessor, own: &mut OwnMirror) -> Result<()> {
-    if unused_download(context).is_none_or(|lsn| *own != OwnMirror::Made { lsn }) {
-        set_unused_download(context, None);
-        fetch_and_check(context, url, predecessor, own)?;
-    }
-    if let OwnMirror::Made { lsn } = *own {
-        set_unused_download(context, Some(lsn));
-    }
-    if context.has_mirror()? {
-        let checksum = open_meta(&*context.disk, &context.mirror)?.1.checkpoint.checksum;
-        State::update(context, |state| state.replaces.push(checksum))?;
-    }
-    Ok(())
-}
-
-fn fetch_and_check(context: &mut Context, url: &str, predecessor: &Predecessor, own: &mut OwnMirror) -> Result<()> {
-    let Some(written) = stream::find(context, url, None)?.written else { return Ok(()) };
-    if *own == OwnMirror::None {
+/// Makes a mirror of what the predecessor has left in the stream, if that is a whole commit. `own` records it until it
+/// is open.
+pub(crate) fn download(
+    context: &mut Context,
+    url: &str,
+    predecessor: &Predecessor,
+    own: &mut OwnMirror,
+) -> Result<Option<Spare>> {
+    let written = stream::find(context, url, None)?.written;
+    if *own == OwnMirror::None && written.is_some() {
         remove_if_exists(&*context.disk, &context.mirror.database)?;
         match stream::download_now(context, url) {
-            Err(CaptureError::Stream(StreamError::Empty { .. })) => context.abandoned = Some(written),
+            Err(CaptureError::Stream(StreamError::Empty { .. })) => context.abandoned.clone_from(&written),
             result => *own = OwnMirror::Made { lsn: result? },
         }
     }
     // After the download, because the claim notices only what follows that.
-    if has_other_writer(context, predecessor)? {
+    if written.is_some() && has_other_writer(context, predecessor)? {
         let text = "is not replicated: another machine has taken its stream over";
         return Err(context.error(Code::Fenced, text));
     }
-    Ok(())
+    if *own == OwnMirror::None {
+        return Ok(None);
+    }
+    let spare = Spare::new(own.open(context, url)?);
+    *own = OwnMirror::None;
+    Ok(Some(spare))
 }
 
 fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool> {
@@ -225,16 +204,7 @@ pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
     Ok(())
 }
 
-/// Opens the downloaded mirror, unless the source has left. The next file of its name then gets the download.
-pub(crate) fn open_download(context: &Context, url: &str, source: &Source, own: &mut OwnMirror) -> Result<Mirror> {
-    if source.ending().is_some() {
-        return Err(context.unreadable(ReadError::Ended));
-    }
-    set_unused_download(context, None);
-    own.open(context, url)
-}
-
-/// Logs the image as the next commit of the downloaded mirror.
+/// Logs the image as the next commit of its predecessor's mirror.
 pub(crate) fn replace(context: &Context, mirror: &Mirror, image: &Image) -> Result<()> {
     let difference = image.difference()?;
     mirror.require_structure(image, image.references(context)?.as_ref())?;

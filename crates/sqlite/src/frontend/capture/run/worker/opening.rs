@@ -5,6 +5,8 @@ use crate::frontend::capture::context::Result;
 use crate::frontend::capture::decide::machine::Outcome;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::own::OwnMirror;
+use crate::frontend::capture::mirror::spare::Spare;
+use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Version;
 use crate::frontend::capture::run::follower;
 use crate::frontend::capture::run::succession;
@@ -51,8 +53,9 @@ impl Worker {
             return Ok(None);
         }
         let Some(source) = self.open_source()? else { return Ok(None) };
-        succession::await_ends(&self.context, &source, &mut self.own_mirror)?;
-        if self.context.root().is_some() && self.context.has_mirror()? != (self.own_mirror != OwnMirror::None) {
+        let mut spare = succession::await_ends(&self.context, &source)?;
+        let has_own_mirror = spare.is_some() || self.own_mirror != OwnMirror::None;
+        if self.context.root().is_some() && self.context.has_mirror()? != has_own_mirror {
             return Err(OwnMirror::displaced(&self.context).into());
         }
         // This comes first, because the outage can end at any moment of an attempt.
@@ -61,14 +64,12 @@ impl Worker {
             // Why an earlier attempt has failed stays in the status.
             let condition = self.saved_condition.as_ref().map(|condition| condition.message.clone());
             succession::record(&self.context, &predecessor, Some(source.database.id()), condition)?;
-            succession::download(&mut self.context, &self.url, &predecessor, &mut self.own_mirror)?;
-            if self.own_mirror != OwnMirror::None {
-                succession::await_turn(&self.context, &source)?;
-                let mirror = succession::open_download(&self.context, &self.url, &source, &mut self.own_mirror)?;
-                source.reader().state.miss();
-                succession::replace(&self.context, &mirror, &self.take_image(&mirror, &source)?)?;
-                return Ok(Some(mirror));
+            if spare.is_none() {
+                spare = succession::download(&mut self.context, &self.url, &predecessor, &mut self.own_mirror)?;
             }
+        }
+        if let Some(spare) = spare {
+            return self.replace(spare, &source).map(Some);
         }
         if !self.context.has_mirror()? {
             if let Some(Err(error)) = self.context.claim_guard().map(|guard| guard.check_creation()) {
@@ -96,6 +97,23 @@ impl Worker {
         mirror.record(Vec::new());
         mirror.sync_history()?;
         Ok(Some(mirror))
+    }
+
+    /// Logs the file as the next commit of its predecessor's mirror. Until then, a failure keeps that for the next file.
+    fn replace(&mut self, spare: Spare, source: &Arc<Source>) -> Result<Mirror> {
+        let checksum = spare.engine.last_commit().checksum;
+        State::update(&self.context, |state| {
+            state.replaces.extend((!state.replaces.contains(&checksum)).then_some(checksum));
+        })?;
+        succession::await_turn(&self.context, source)?;
+        if source.ending().is_some() {
+            return Err(self.context.unreadable(ReadError::Ended));
+        }
+        source.reader().state.miss();
+        let image = self.take_image(&spare, source)?;
+        let mirror = spare.into_mirror();
+        self.own_mirror = OwnMirror::Opened(mirror.engine.binding().lineage);
+        succession::replace(&self.context, &mirror, &image).map(|()| mirror)
     }
 
     /// A start during an outage has not read which databases were renamed. Returns whether this adds a predecessor.

@@ -191,7 +191,7 @@ impl Captures {
             None if precedes_examination => {}
             None => self.registry.rotations.settle(|| self.list()),
         }
-        for name in self.registry.rotations.take_released() {
+        for name in self.registry.rotations.overwritten() {
             self.list().iter().filter(|it| it.name.relative == name).for_each(|it| it.capture.send_if_due());
         }
         let gap = driver.tree.as_ref().and_then(|tree| tree.gaps().next());

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex};
 
 /// More replacements than this are taken for a restore of their folder, and are not sent one after the other.
 const ORDERED_REPLACEMENTS_MAX: usize = 16;
-/// How often an overwrite follows an arrival that has left. Scratch databases would otherwise keep it waiting for good.
+/// How often a replacement looks for the copy of an arrival that is gone. Scratch databases would otherwise keep it waiting for good.
 const FOLLOWED_DEPARTURES_MAX: u32 = 2;
 
 /// When a file was last changed. Within one tick of the clock, the larger file is more likely the archive.
@@ -61,7 +61,9 @@ struct Order {
     replacements: BTreeMap<String, Option<BTreeSet<String>>>,
     /// The replacements that are not replicated yet, as they were when they joined. A catalog orders its own.
     ages: BTreeMap<String, Age>,
-    /// For each replacement that is an overwrite, how many such departures it has followed.
+    /// The members that have left since the last examination ended, with the new names of their files.
+    departures: BTreeMap<String, Option<String>>,
+    /// For each replacement, how often it has looked for copies.
     followed: BTreeMap<String, u32>,
 }
 
@@ -101,26 +103,27 @@ impl Order {
         }
     }
 
-    fn join_in_place(&mut self, name: &str) {
-        self.join(name, true);
-        self.followed.insert(name.to_owned(), 0);
-    }
-
     fn settle(&mut self, upload: impl Fn(&str) -> Upload) {
         let is_due = |name: &str| matches!(upload(name), Upload::Unsent(_) | Upload::Stuck);
         self.moves.retain(|_, new| is_due(new));
         self.arrivals.retain(|name| is_due(name));
         self.ages.retain(|name, _| is_due(name));
+        let departures = std::mem::take(&mut self.departures);
         self.replacements.retain(|name, awaited| {
-            // One that has left may have arrived under another name. Other later arrivals would make the wait endless.
-            let followed = self.followed.get_mut(name);
-            let may_follow = followed.as_ref().is_none_or(|count| **count < FOLLOWED_DEPARTURES_MAX);
-            let left = awaited.take_if(|names| may_follow && names.iter().any(|name| upload(name) == Upload::Missing));
-            if let Some(count) = followed.filter(|_| left.is_some()) {
-                *count += 1;
-            }
+            let has_left = |name: &String| departures.contains_key(name) || upload(name) == Upload::Missing;
+            let left = Vec::from_iter(awaited.iter_mut().flat_map(|names| names.extract_if(.., has_left)));
             let names = awaited.get_or_insert_with(|| self.arrivals.clone());
             names.retain(|name| self.arrivals.contains(name));
+            // One that has left may have arrived under another name. Other later arrivals would make the wait endless.
+            let new_name =
+                |old| departures.get(old)?.as_ref().filter(|new| *new != old && upload(new) != Upload::Missing);
+            let followed = self.followed.entry(name.clone()).or_default();
+            if left.iter().filter_map(new_name).any(|new| self.arrivals.contains(new)) {
+                names.clone_from(&self.arrivals);
+            } else if left.iter().any(|old| new_name(old).is_none()) && *followed < FOLLOWED_DEPARTURES_MAX {
+                *followed += u32::from(*names != self.arrivals);
+                names.clone_from(&self.arrivals);
+            }
             is_due(name) && !names.is_empty()
         });
         self.followed.retain(|name, _| self.replacements.contains_key(name));
@@ -156,7 +159,8 @@ impl<M: Captured> Members<M> {
     fn upload(&self, name: &str) -> Upload {
         match self.0.get(name).map(|member| member.capture()) {
             None => Upload::Missing,
-            Some(capture) if capture.is_file_replicated() => Upload::Replicated,
+            // The file that has taken its name has yet to join.
+            Some(capture) if capture.is_file_replicated() && !capture.is_superseded() => Upload::Replicated,
             Some(capture) => {
                 let health = capture.health();
                 // A capture waits out a refusal as it does an outage.
@@ -185,12 +189,18 @@ struct State {
     order: Order,
     precedences: Vec<Precedence>,
     /// The members that were overwritten in place since the last examination began, which may have missed their archives.
-    unexamined: BTreeSet<String>,
+    unexamined: BTreeMap<String, Age>,
     /// Those whose commits are held back.
     overwritten: BTreeSet<String>,
 }
 
 impl State {
+    fn join(&mut self, name: &str, is_replacement: bool) {
+        self.order.join(name, is_replacement);
+        // Its own commits may wait now, so that only the order keeps two from waiting for each other.
+        self.precedences.retain(|it| it.member != name);
+    }
+
     /// Notes the commits that the replacements which have just joined must follow.
     fn note_commits<M: Captured>(&mut self, members: &Members<M>) {
         let Order { replacements, arrivals, ages, .. } = &self.order;
@@ -217,11 +227,16 @@ impl Rotations {
         self.0.locked().order.moves.insert(old.to_owned(), new.to_owned());
     }
 
+    /// `new` is the name that the file of this member has now.
+    pub fn note_departure(&self, old: &str, new: Option<String>) {
+        let order = &mut self.0.locked().order;
+        order.moves.extend(new.clone().map(|new| (old.to_owned(), new)));
+        order.departures.insert(old.to_owned(), new);
+    }
+
     /// Must precede the start of its capture, and [`Self::settle`] must follow.
     pub fn note_join(&self, name: &str, is_replacement: bool) {
-        let mut state = self.0.locked();
-        state.order.join(name, is_replacement);
-        state.precedences.retain(|it| it.member != name);
+        self.0.locked().join(name, is_replacement);
     }
 
     /// Makes a replacement that has just joined wait for all that other databases have had before it.
@@ -229,35 +244,38 @@ impl Rotations {
         self.0.locked().order.ages.insert(name.to_owned(), age);
     }
 
-    /// Makes a member that stays wait for the new databases, unless no examination follows. Returns whether it does.
-    pub fn note_overwrite(&self, name: &str, is_closing: impl FnOnce() -> bool) -> bool {
+    /// The same for a member that stays, unless no examination follows. Returns whether it does.
+    pub fn note_overwrite(&self, name: &str, age: Age, is_closing: impl FnOnce() -> bool) -> bool {
         let mut state = self.0.locked();
         // Under the lock, so that the last examination cannot begin in between.
         let waits = !is_closing();
-        state.unexamined.extend(waits.then(|| name.to_owned()));
+        state.unexamined.extend(waits.then(|| (name.to_owned(), age)));
         waits
     }
 
     /// Precedes each examination. [`Self::settle`] must follow.
     pub fn begin_examination(&self) {
         let state = &mut *self.0.locked();
-        for name in std::mem::take(&mut state.unexamined) {
-            state.order.join_in_place(&name);
+        for (name, age) in std::mem::take(&mut state.unexamined) {
+            state.join(&name, true);
+            state.order.ages.insert(name.clone(), age);
             state.overwritten.insert(name);
         }
     }
 
-    /// The overwritten members whose wait has ended since the last call.
-    pub fn take_released(&self) -> BTreeSet<String> {
+    /// The overwritten members that are not replicated yet. Nothing tells them when their turn has come.
+    pub fn overwritten(&self) -> BTreeSet<String> {
         let State { order, overwritten, .. } = &mut *self.0.locked();
-        overwritten.extract_if(.., |name| !order.replacements.contains_key(name)).collect()
+        overwritten.retain(|name| order.ages.contains_key(name));
+        overwritten.clone()
     }
 
     /// Forgets what needs no wait. Every database that has been found must be among the members.
     pub fn settle<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) {
         let state = &mut *self.0.locked();
-        let Order { moves, arrivals, replacements, ages, .. } = &state.order;
+        let Order { moves, arrivals, replacements, ages, departures, .. } = &mut state.order;
         if moves.is_empty() && arrivals.is_empty() && replacements.is_empty() && ages.is_empty() {
+            departures.clear();
             return;
         }
         let members = Members::of(members());
@@ -286,7 +304,7 @@ impl Rotations {
         // Every replacement polls this, and most wait for no other name.
         let members = LazyCell::new(|| Members::of(members()));
         let State { order, precedences, unexamined, .. } = &mut *self.0.locked();
-        if unexamined.contains(name) {
+        if unexamined.contains_key(name) {
             return Some(0);
         }
         // A member that has left may be about to join again, with a copy.
@@ -335,9 +353,9 @@ mod tests {
     }
 
     #[test]
-    fn overwrite_outlasts_scratch_databases_that_keep_coming_and_going() {
+    fn replacement_outlasts_scratch_databases_that_keep_coming_and_going() {
         let mut order = Order::default();
-        order.join_in_place("app");
+        order.join("app", true);
         let waits = (0..10).map(|number| {
             let scratch = format!("scratch-{number}");
             let upload =
@@ -347,6 +365,31 @@ mod tests {
             order.awaited_bytes("app", upload)
         });
         assert_eq!(waits.flatten().count(), 1 + FOLLOWED_DEPARTURES_MAX as usize);
+    }
+
+    /// Regression: each save through a temporary name made it wait for the temporary files of that moment.
+    #[test]
+    fn replacement_follows_every_rename_to_a_new_name_and_none_over_a_database() {
+        let mut order = Order::default();
+        let mut uploads = BTreeMap::new();
+        let mut step = |old: Option<&'static str>, joined: &[(&'static str, bool)]| {
+            if let Some(old) = old {
+                uploads.remove(old);
+                order.departures.insert(old.to_owned(), Some(joined[0].0.to_owned()));
+            }
+            for (name, is_replacement) in joined {
+                uploads.insert(*name, Upload::Unsent(1));
+                order.join(name, *is_replacement);
+            }
+            let upload = |name: &str| uploads.get(name).copied().unwrap_or(Upload::Missing);
+            order.settle(upload);
+            order.awaited_bytes("app", upload)
+        };
+        assert_eq!(step(None, &[("app", true), ("a", false)]), Some(1));
+        for (old, new) in [("a", "b"), ("b", "c"), ("c", "d"), ("d", "saved.tmp")] {
+            assert_eq!(step(Some(old), &[(new, false)]), Some(1));
+        }
+        assert_eq!(step(Some("saved.tmp"), &[("saved", true), ("saved.tmp", false), ("other.tmp", false)]), None);
     }
 
     #[test]

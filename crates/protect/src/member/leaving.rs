@@ -73,6 +73,10 @@ impl Launcher {
         if self.is_stopping || !database.name.is_in_directory() {
             return capture.is_deleted();
         }
+        if capture.keeps_turn() && !self.registry.is_closing.load(SeqCst) {
+            successors::record_all(&self.registry);
+            return false;
+        }
         let is_covered = |file: &Path| self.directory.as_ref().is_some_and(|directory| directory.covers(file));
         let has_successor = capture.hand_over_after_move(is_covered) || capture.await_overwriting();
         if !has_successor && (!capture.has_left() || (capture.lingers() && !capture.is_closed())) {
@@ -119,11 +123,8 @@ impl Launcher {
         }
         successors::record_origin(&self.registry, database);
         capture.leave();
-        if let Some((directory, path)) = self.directory.as_ref().zip(capture.current_path())
-            && let Ok(new) = directory.name(&path)
-        {
-            self.registry.rotations.note_move(&name.relative, &new.relative);
-        }
+        let new = self.directory.as_ref().zip(capture.current_path()).and_then(|(it, path)| it.name(&path).ok());
+        self.registry.rotations.note_departure(&name.relative, new.map(|new| new.relative));
         let departure = capture.departure().filter(|_| name.is_in_directory());
         // A file that cannot be examined was not deleted.
         let is_in_catalog = self.registry.files.get().is_some()

@@ -30,7 +30,7 @@ impl Drop for Stop<'_> {
 /// Saves a database with a higher row each time. `check` can read the last row that was saved.
 fn while_saving(place: &Place, check: impl FnOnce(&AtomicU32)) {
     let (row, has_ended) = (AtomicU32::new(1), AtomicBool::new(false));
-    place.link.delay_ms.store(REQUEST_DELAY_MS, SeqCst);
+    place.link.delay_ms.fetch_max(REQUEST_DELAY_MS, SeqCst);
     std::thread::scope(|scope| {
         scope.spawn(|| {
             while !has_ended.load(SeqCst) {
@@ -60,6 +60,54 @@ fn saves_that_are_faster_than_the_link_are_replicated() {
     while_saving(&place, |row| {
         let saved = row.load(SeqCst);
         wait_for("a later save to be stored", || (stored_row(&place) > saved).then_some(()));
+    });
+}
+
+/// Regression: each file was replaced while its stream was being created, and the next one began that again.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_is_replicated_during_such_saves() {
+    let place = Place::new(Kind::Server);
+    create(&place, "data/other.db", 1);
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    place.link.delay_ms.store(4 * REQUEST_DELAY_MS, SeqCst);
+    while_saving(&place, |row| {
+        let saved = row.load(SeqCst);
+        confirm(&gated);
+        assert!(stored_row(&place) >= saved);
+    });
+}
+
+/// Regression: it lost its turn with each save, and there was always an older replacement of another name.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn name_that_is_saved_most_often_gets_its_turn() {
+    const NAMES: [&str; 4] = [SAVED, "data/a.db", "data/b.db", "data/c.db"];
+    let place = Place::new(Kind::Server);
+    NAMES.iter().for_each(|name| create(&place, name, 1));
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    place.link.delay_ms.store(3 * REQUEST_DELAY_MS, SeqCst);
+    let saved = AtomicU32::new(1);
+    std::thread::scope(|scope| {
+        let mut response = None;
+        for row in 2.. {
+            for name in [NAMES[1 + row as usize % 3], SAVED] {
+                create(&place, "built.db", row);
+                rename(&place, "built.db", name);
+            }
+            saved.store(row, SeqCst);
+            std::thread::sleep(SAVE_INTERVAL / 3);
+            let check = || {
+                let saved = saved.load(SeqCst);
+                confirm(&gated);
+                assert!(stored_row(&place) >= saved);
+            };
+            if row > 10 && response.get_or_insert_with(|| scope.spawn(check)).is_finished() {
+                break;
+            }
+        }
     });
 }
 

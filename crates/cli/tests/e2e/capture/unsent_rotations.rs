@@ -293,3 +293,34 @@ fn database_that_is_overwritten_in_place_waits_for_its_archive() {
         fs::copy(place.path("empty.db"), place.path(LIVE)).expect("it can be copied");
     });
 }
+
+/// Regression: it waited only for new databases, and after a restart for none.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_is_overwritten_in_place_waits_for_an_archive_that_exists() {
+    for (number, archive) in ARCHIVINGS.into_iter().enumerate() {
+        for restarts in [false, true] {
+            let (place, mut gated) = with_large_database();
+            create(&place, "empty.db", 7);
+            place.link.holds_uploads.store(true, SeqCst);
+            archive(&place);
+            // A start sets aside an archive that was renamed into place unseen.
+            if number == 1 {
+                gated.capture.wait_for("archive.db to");
+            }
+            unseen(&gated, || _ = fs::copy(place.path("empty.db"), place.path(LIVE)).unwrap());
+            gated.capture.wait_for("app.db: it replaces");
+            if restarts {
+                drop(gated);
+                gated = place.gated("URL data/");
+            }
+            let client = respond(&gated);
+            // Long enough for an upload that does not wait.
+            std::thread::sleep(Duration::from_secs(1));
+            assert_eq!(place.restored("URL/app.db"), "1", "{number} {restarts}");
+            place.link.holds_uploads.store(false, SeqCst);
+            assert_eq!(line(&client), Ok("saved\n".to_owned()));
+            assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
+        }
+    }
+}

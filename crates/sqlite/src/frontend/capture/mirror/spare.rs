@@ -13,9 +13,9 @@ use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 
-/// The spare mirrors that no capture is using, by name.
+/// The spare mirrors that no capture is using, with their [lost turns](Spare::lost_turns), by name.
 #[derive(Default)]
-pub(crate) struct Spares(Mutex<BTreeMap<PathBuf, Mirror>>);
+pub(crate) struct Spares(Mutex<BTreeMap<PathBuf, (Mirror, u32)>>);
 
 impl fmt::Debug for Spares {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -24,18 +24,22 @@ impl fmt::Debug for Spares {
 }
 
 /// A mirror that has no commit of its name's current file. It returns to the [`Spares`] unless it is used.
-pub(crate) struct Spare(Option<Mirror>);
+pub(crate) struct Spare {
+    mirror: Option<Mirror>,
+    /// How many files have waited for their turn with it, and were not logged.
+    pub lost_turns: u32,
+}
 
 impl Spare {
     pub fn new(mirror: Mirror) -> Self {
-        Self(Some(mirror))
+        Self { mirror: Some(mirror), lost_turns: 0 }
     }
 
     /// The one that an earlier capture or attempt has left under this name.
     pub fn take(context: &Context) -> Option<Self> {
-        let mut mirror = lock(&context.setup.as_ref()?.spares.0).remove(context.member_path())?;
+        let (mut mirror, lost_turns) = lock(&context.setup.as_ref()?.spares.0).remove(context.member_path())?;
         mirror.context = context.clone();
-        Some(Self::new(mirror))
+        Some(Self { mirror: Some(mirror), lost_turns })
     }
 
     /// Whether its files are still its own. A program that restores its folder writes older ones over them.
@@ -49,7 +53,7 @@ impl Spare {
     }
 
     pub fn into_mirror(mut self) -> Mirror {
-        self.0.take().expect("only this takes the mirror")
+        self.mirror.take().expect("only this takes the mirror")
     }
 }
 
@@ -57,16 +61,16 @@ impl Deref for Spare {
     type Target = Mirror;
 
     fn deref(&self) -> &Mirror {
-        self.0.as_ref().expect("it has its mirror until it is consumed")
+        self.mirror.as_ref().expect("it has its mirror until it is consumed")
     }
 }
 
 impl Drop for Spare {
     fn drop(&mut self) {
-        if let Some(mirror) = self.0.take()
+        if let Some(mirror) = self.mirror.take()
             && let Some(spares) = mirror.context.setup.as_ref().map(|setup| setup.spares.clone())
         {
-            lock(&spares.0).insert(mirror.context.member_path().to_owned(), mirror);
+            lock(&spares.0).insert(mirror.context.member_path().to_owned(), (mirror, self.lost_turns));
         }
     }
 }
@@ -75,7 +79,7 @@ impl Setup {
     /// Closes the mirror that was kept for the next database of this name, because none has come.
     pub fn close_spare_mirror(&self, file: &Path) {
         let spare = lock(&self.spares.0).remove(file);
-        if let Some(mirror) = spare {
+        if let Some((mirror, _)) = spare {
             mirror.owner.close();
         }
     }

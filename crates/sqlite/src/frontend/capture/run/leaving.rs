@@ -81,6 +81,8 @@ impl Capture {
         // The worker may have logged one more commit, and its last write of the state may have overtaken the first record.
         self.record_successor();
         self.note_predecessor(end);
+        // It may also have opened its mirror only now.
+        self.release(u64::MAX);
         if self.departure().is_some_and(|departure| departure.may_be_rename()) {
             self.await_claim(is_closing);
         }
@@ -96,7 +98,8 @@ impl Capture {
         let sent = self.send(&captured, self.context.options.timeout, &gives_up);
         let may_hand_over = is_idle && sent.is_ok() && self.is_replaced(end);
         // In an outage, the next file must stay unlogged, so that a start can still undo its rotation as a whole.
-        let hand_over = |mirror: &Mirror| may_hand_over && (has_to_send || is_owner(mirror)) && mirror.hand_over().is_ok();
+        let hand_over =
+            |mirror: &Mirror| may_hand_over && (has_to_send || is_owner(mirror)) && mirror.hand_over().is_ok();
         if let Some(mirror) = mirror.filter(|mirror| !hand_over(mirror)) {
             // It reports that the file is gone.
             drop(self.close(captured, sent));

@@ -74,7 +74,9 @@ impl Capture {
     pub fn has_left_unlogged(&self) -> bool {
         let queue = lock(&self.shared.queue);
         let Some(source) = &queue.source else { return false };
-        let has_left = matches!(source.reader().state.ending(), Some(Ending::Left { .. }));
+        // The ticket of a file without a mirror may have been decided by what its name holds.
+        let ending = if self.shared.mirror.get().is_some() { source.reader().state.ending() } else { source.ending() };
+        let has_left = matches!(ending, Some(Ending::Left { .. }));
         has_left && !logged_mark(&queue).is_some_and(|mark| mark.is_last(&*source.database).unwrap_or(false))
     }
 

@@ -55,6 +55,8 @@ pub(crate) struct Queue {
     pub is_asleep: bool,
     /// Capture has stopped because the program has deleted or written files in the capture directory.
     pub has_lost_folder: bool,
+    /// The worker has read a file that replaces a database, and will log it even if it is replaced too.
+    pub keeps_turn: bool,
     started: Instant,
 }
 
@@ -82,6 +84,7 @@ impl Shared {
             idle_rounds: 0,
             is_asleep: false,
             has_lost_folder: false,
+            keeps_turn: false,
             started: Instant::now(),
         };
         Self {

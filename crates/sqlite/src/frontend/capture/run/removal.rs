@@ -1,11 +1,13 @@
 //! Tells whether the application has deleted, renamed or replaced a database, and records the file that replaces it.
 
 use super::handle::Capture;
+use super::succession;
 use crate::formats::layout::Layout;
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::source::Ending;
+use crate::sys::guard::lock;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -39,6 +41,19 @@ impl Capture {
     #[must_use]
     pub fn has_left(&self) -> bool {
         self.is_missing() || matches!(self.ending(), Some(Ending::Left { .. } | Ending::Overwritten { .. }))
+    }
+
+    /// Whether another file has taken its name, and its own is under no other.
+    #[must_use]
+    pub fn is_superseded(&self) -> bool {
+        self.shared.source().is_some_and(|source| succession::is_superseded(&self.context, &source))
+    }
+
+    /// Whether it has read such a file, and waits for its turn to log that. It must not [leave](Self::leave) yet.
+    #[must_use]
+    pub fn keeps_turn(&self) -> bool {
+        let keeps_turn = lock(&self.shared.queue).keeps_turn;
+        keeps_turn && self.is_superseded()
     }
 
     fn ending(&self) -> Option<Ending> {

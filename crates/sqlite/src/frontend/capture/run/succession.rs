@@ -184,14 +184,19 @@ fn has_other_writer(context: &Context, predecessor: &Predecessor) -> Result<bool
     Ok(false)
 }
 
-/// Waits until a predecessor that was renamed or copied is replicated under its new name, for as long as that makes progress.
-pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
-    let Some(guard) = context.replacement_guard() else { return Ok(()) };
+/// Whether another file has taken the name of the source, which has no other.
+pub(crate) fn is_superseded(context: &Context, source: &Source) -> bool {
+    source.database.is_deleted()
+        && source.database.path_at_deletion().as_ref() == Some(&context.source.database)
+        && context.file_in_place().is_some()
+}
+
+/// Waits until a predecessor that was renamed or copied is replicated under its new name, for as long as that makes
+/// progress. The removal of a capture that `has_left` waits for this thread.
+pub(crate) fn await_turn(context: &Context, has_left: impl Fn() -> bool) -> Result<()> {
     let (mut last_bytes, mut progressed_at) = (0, Instant::now());
-    // Nothing is logged of a source that has ended, and its removal waits for this thread.
-    while let Some(bytes) = guard.awaited_bytes()
-        && source.ending().is_none()
-    {
+    while !has_left() {
+        let Some(bytes) = context.replacement_guard().and_then(|guard| guard.awaited_bytes()) else { return Ok(()) };
         if bytes != last_bytes {
             last_bytes = bytes;
             progressed_at = Instant::now();
@@ -201,7 +206,7 @@ pub(crate) fn await_turn(context: &Context, source: &Source) -> Result<()> {
         }
         std::thread::sleep(TURN_POLL);
     }
-    Ok(())
+    Err(context.unreadable(ReadError::Ended))
 }
 
 /// Logs the image as the next commit of its predecessor's mirror.

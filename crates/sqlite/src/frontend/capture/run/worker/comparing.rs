@@ -8,6 +8,7 @@ use crate::frontend::capture::decide::machine::{Obstacle, Outcome};
 use crate::frontend::capture::decide::stray::{self, Verdict};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
+use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::source::{Ending, Source, Stray};
 use crate::local::engine::Ceiling;
 use crate::sys::guard::lock;
@@ -104,8 +105,8 @@ impl Worker {
         logged.map(|()| true).map_err(|failed| mirror.error(failed))
     }
 
-    /// Keeps the replacement that `log` adds from its stream until the new databases are replicated. The program may have
-    /// copied the rows that it replaces into one of them.
+    /// Keeps the replacement that `log` adds from its stream until it is its turn. The program may have
+    /// copied the rows that it replaces into another database.
     fn hold_back<T>(&self, mirror: &Mirror, log: impl FnOnce() -> T) -> T {
         let last_lsn = mirror.engine.last_lsn();
         // The rows of a file that is still unsent are not confirmed. Each further wait would prolong the first.
@@ -113,6 +114,8 @@ impl Worker {
         let Some(guard) = self.context.overwrite_guard().filter(|_| is_sent).cloned() else { return log() };
         // First, because the order forgets a file that is replicated.
         lock(&self.shared.queue).opened_lsn = last_lsn + 1;
+        // Without this record, a start after a crash would send it like any other commit.
+        drop(State::update(&self.context, |state| state.replacement = Some(last_lsn + 1)));
         if guard.note_overwrite() {
             let is_open = Box::new(move || guard.awaited_bytes().is_none());
             mirror.engine.ceiling.get_or_init(|| Ceiling { commit: last_lsn.into(), is_open });

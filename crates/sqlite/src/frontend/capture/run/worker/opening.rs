@@ -22,11 +22,15 @@ use std::time::{Duration, Instant};
 const CREATION_GAP: Duration = Duration::from_millis(100);
 /// How long a new database may stay uncaptured while it is written without a gap.
 const CREATION_MAX: Duration = Duration::from_secs(2);
+/// After this many files of a name were replaced before their turn, the next one keeps it. Older files go first, so a
+/// name that is saved more often than the others would never get one.
+const LOST_TURNS_MAX: u32 = 3;
 const FIRST_COMMIT: u64 = 1;
 
 impl Worker {
     pub(super) fn open(&mut self, is_awaited: bool) -> Result<Outcome> {
         let mirror = self.make_mirror(is_awaited);
+        lock(&self.shared.queue).keeps_turn = false;
         // Nothing shows how a new file was written before it was found. A program that has locked it, and has then
         // written nothing throughout a comparison, may keep that lock for good.
         if let (Err(error), Some(source)) = (&mirror, &self.source)
@@ -91,7 +95,11 @@ impl Worker {
             if self.context.has_mirror()? {
                 self.own_mirror = OwnMirror::Made { lsn: FIRST_COMMIT };
             }
-            self.require_in_place().and(uploaded)?;
+            // A new database may be saved again before its stream is created, and each next file likewise.
+            let is_saved_again = self.context.root().is_some() && succession::is_superseded(&self.context, &source);
+            if !(is_saved_again && matches!(uploaded, Ok(true))) {
+                self.require_in_place().and(uploaded)?;
+            }
         }
         let mirror = self.own_mirror.open(&self.context, &self.url)?;
         mirror.record(Vec::new());
@@ -100,17 +108,18 @@ impl Worker {
     }
 
     /// Logs the file as the next commit of its predecessor's mirror. Until then, a failure keeps that for the next file.
-    fn replace(&mut self, spare: Spare, source: &Arc<Source>) -> Result<Mirror> {
+    fn replace(&mut self, mut spare: Spare, source: &Arc<Source>) -> Result<Mirror> {
         let checksum = spare.engine.last_commit().checksum;
         State::update(&self.context, |state| {
             state.replaces.extend((!state.replaces.contains(&checksum)).then_some(checksum));
         })?;
-        succession::await_turn(&self.context, source)?;
-        if source.ending().is_some() {
-            return Err(self.context.unreadable(ReadError::Ended));
-        }
         source.reader().state.miss();
         let image = self.take_image(&spare, source)?;
+        let keeps_turn = spare.lost_turns >= LOST_TURNS_MAX;
+        spare.lost_turns = spare.lost_turns.saturating_add(1);
+        lock(&self.shared.queue).keeps_turn = keeps_turn;
+        let is_gone = || source.ending().is_some() && !(keeps_turn && succession::is_superseded(&self.context, source));
+        succession::await_turn(&self.context, || self.shared.end.get().is_some() || is_gone())?;
         let mirror = spare.into_mirror();
         self.own_mirror = OwnMirror::Opened(mirror.engine.binding().lineage);
         succession::replace(&self.context, &mirror, &image).map(|()| mirror)

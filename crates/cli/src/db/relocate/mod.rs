@@ -131,7 +131,7 @@ pub fn run(arguments: &Arguments, nodes: Option<&Nodes>) -> Result<()> {
     }
     for (one, copying) in catalogs.iter().zip(copyings).filter(|_| is_directory) {
         if let Some(copying) = copying {
-            one.finish_files(copying).with_context(|| unmoved_files(one))?;
+            one.finish_files(copying, &moves).with_context(|| unmoved_files(one))?;
         }
     }
     if is_reserved {

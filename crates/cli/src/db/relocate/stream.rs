@@ -3,6 +3,7 @@
 use crate::db::capture::report;
 use crate::db::failure::failure;
 use crate::db::local::disk;
+use crate::db::names::stream_url;
 use crate::db::privacy::Privacy;
 use crate::db::{files, last_commits, whole};
 use crate::db::{list, rollback};
@@ -159,8 +160,10 @@ impl Move<'_> {
     }
 
     /// Follows the close of the databases, whose last commits decide which files count.
-    pub fn finish_files(&self, copying: Copying) -> Result<()> {
+    pub fn finish_files(&self, copying: Copying, databases: &[Self]) -> Result<()> {
         let mut stored = files::open(&self.from, Some(self.nodes))?;
+        // A closed bucket can still get the cut that was on its way, so this state may be later than the plan's.
+        stored.note_copied_databases(|name| databases.iter().any(|it| it.from == stream_url(&self.from, name)));
         if !stored.awaited_databases().is_empty() {
             stored.follow_commits(&last_commits::read(&self.from, Some(self.nodes))?);
         }

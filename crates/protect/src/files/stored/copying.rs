@@ -33,6 +33,12 @@ impl Stored {
         Ok(Copying(writer))
     }
 
+    /// Has a copy record the deletions of the databases whose streams have been copied all the same.
+    pub fn note_copied_databases(&mut self, is_copied: impl Fn(&str) -> bool) {
+        let deleted = self.catalog.deleted_databases.keys();
+        self.copied_deletions.extend(deleted.filter(|name| is_copied(&name.to_string())).cloned());
+    }
+
     fn copy_chunks(&self, writer: &Writer) -> Result<(), Error> {
         let lease = writer.lease();
         let damaged = self.find_damaged("copying files", |chunk| {
@@ -59,8 +65,7 @@ impl Copying {
             );
         }
         let changes = last.catalog.changes().filter_map(|change| match change {
-            // Only the stream of one that could still return has been copied.
-            Change::DeleteDatabase(name, _) if !last.undecided_databases.contains(&name) => None,
+            Change::DeleteDatabase(name, _) if !last.copied_deletions.contains(&name) => None,
             Change::WholeAt(_) | Change::WholeEntry(..) => None,
             // The copies of the databases number their commits afresh.
             Change::Provisional(_) | Change::Awaits(_) | Change::Undo(_) => None,

@@ -57,8 +57,8 @@ pub struct Stored {
     offset: Option<u64>,
     /// The folders of a restore's target that keep their attributes.
     kept_folders: BTreeSet<Name>,
-    /// The deleted databases that could still return when the catalog was read.
-    undecided_databases: BTreeSet<Name>,
+    /// The deleted databases whose streams a copy may have. At first, those that could still return.
+    copied_deletions: BTreeSet<Name>,
     is_ambiguous: bool,
 }
 
@@ -126,14 +126,14 @@ fn parse_all(names: &[&str]) -> BTreeSet<Name> {
 
 impl Stored {
     fn new(store: Store, options: &Options, catalog: Catalog, offset: Option<u64>) -> Self {
-        let undecided_databases = catalog.provisional_deletions().into_iter().cloned().collect();
+        let copied_deletions = catalog.provisional_deletions().into_iter().cloned().collect();
         Self {
             store,
             options: options.clone(),
             catalog,
             offset,
             kept_folders: BTreeSet::new(),
-            undecided_databases,
+            copied_deletions,
             is_ambiguous: false,
         }
     }

@@ -1,7 +1,9 @@
 //! A rollback and a move of a directory, killed before each of their writes.
 
 use super::{chunks, noise, read, write};
+use crate::capture::closing::unseen;
 use crate::capture::directories::confirm;
+use crate::capture::gate::{line, respond};
 use crate::capture::place::{Kind, Place};
 use crate::capture::site::{CREATE, ROWS, compile_faults, insert, replace_folder};
 use crate::content::{stock, stock_write};
@@ -283,6 +285,38 @@ fn move_gets_what_was_confirmed_during_its_copy() {
     new.run("protect URL data/ -- true").ok();
     assert_eq!(state(&new, "data"), "1,2,3 1,2 last ");
     assert!(!new.path("data/a2.db").exists());
+}
+
+/// Regression: one more cut can reach a closed bucket. The move copied its files, but not its deletion of a database.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn move_gets_all_of_a_cut_that_follows_the_close() {
+    let ((place, _), new) = (place_with_history(Kind::Folder), Place::new(Kind::Server));
+    let gated = place.gated("URL data/");
+    stock_write(&place.path("data/a2.db"), CREATE);
+    stock_write(&place.path("data/b.db"), "CREATE TABLE large AS SELECT randomblob(500000)");
+    confirm(&gated);
+    new.link.holds_uploads.store(true, SeqCst);
+    let mut command = place.command(&format!("db move URL {} --yes", new.url));
+    let moving = std::thread::spawn(move || ProcessOutput::of(&mut command, b""));
+    wait_for("the first copies", || (new.run("db verify URL/a2.db").status == 0).then_some(()));
+    stock_write(&place.path("data/a.db"), &insert(3));
+    confirm(&gated);
+    let held = || new.link.held_request.lock().unwrap();
+    *held() = Some(("POST /v1/stream/apps/app/a.db", false));
+    // The writer must not notice the close before its next cut.
+    unseen(&gated, || {
+        new.link.holds_uploads.store(false, SeqCst);
+        wait_for("the copy of the last commit", || held().filter(|(_, has_come)| *has_come));
+        fs::remove_file(place.path("data/a2.db")).unwrap();
+        write(&place, "data/page", "last");
+    });
+    assert!(line(&respond(&gated)).is_err());
+    *held() = None;
+    moving.join().unwrap().ok();
+    new.run("protect URL data/ -- true").ok();
+    // Neither change was confirmed, so both may be missing.
+    assert!(!(state(&new, "data").contains("last") && new.path("data/a2.db").exists()));
 }
 
 #[test]

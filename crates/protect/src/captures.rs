@@ -21,7 +21,7 @@ use highwater_sqlite::capture::{Condition, DirectoryStream};
 use std::path::PathBuf;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::mpsc::Receiver;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
 /// Leaves new databases the time to claim their streams.
@@ -63,6 +63,7 @@ pub(crate) struct Captures {
     /// When the idle check of `stream` began, while it runs.
     asked_at: Mutex<Option<Instant>>,
     lingering_warning_at: Mutex<Option<Instant>>,
+    pursuit_notice: Once,
     started: Instant,
 }
 
@@ -85,6 +86,7 @@ impl Captures {
             roster: ready.roster.map(Mutex::new),
             stream: ready.stream.map(|stream| ready.ownerships[0].starts.get_or_init(|| Arc::new(stream)).clone()),
             ownerships: ready.ownerships,
+            pursuit_notice: Once::new(),
             started: Instant::now(),
         });
         if let Some((roster, record)) = captures.roster.as_ref().zip(ready.record) {

@@ -8,6 +8,9 @@ use highwater_sqlite::capture::Capture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+/// A round that has followed its databases from file to file for this long is explained in the log.
+const LONG_PURSUIT: Duration = Duration::from_secs(5);
+
 impl Captures {
     /// Whether [`Self::await_replication`] would return `true` at once. This never waits, and is `false` if in doubt.
     pub fn has_nothing_pending(&self) -> bool {
@@ -21,7 +24,9 @@ impl Captures {
         // As in `has_nothing_pending`, the events of files are read before the databases are examined.
         self.files.iter().for_each(|files| files.barrier().events(|_| ()));
         let (mut input, mut postponed_at) = (Input::Responses, None);
+        let started = Instant::now();
         loop {
+            let is_pursuing = matches!(input, Input::Replicated(_, Some(_)) | Input::Passed(..));
             input = match self.step(input) {
                 Decision::Release => return true,
                 Decision::Reset => return false,
@@ -33,6 +38,9 @@ impl Captures {
                     Input::Responses
                 }
                 Decision::AwaitReplication(round, mut members) => {
+                    if is_pursuing && started.elapsed() >= LONG_PURSUIT {
+                        self.explain_pursuit();
+                    }
                     // A wait for a database that waits for another would see no progress, and time out.
                     members.sort_by_cached_key(|member| self.registry.rotations.rank(&member.handle.name.relative));
                     let wait = self.files.as_ref().map(|files| files.barrier().begin_wait());
@@ -49,6 +57,15 @@ impl Captures {
                 Decision::AwaitOwnership(round, oldest) => self.check_ownership(round, oldest, timeout),
             };
         }
+    }
+
+    fn explain_pursuit(&self) {
+        self.pursuit_notice.call_once(|| {
+            log!(
+                "the gate holds responses, because databases are replaced, renamed or deleted before they are \
+                 replicated. If some are only temporary files, --exclude avoids that"
+            );
+        });
     }
 
     /// Among the members that a wait has just passed. Those that had left before it have passed their debts on.

@@ -52,6 +52,7 @@ fn random_faults_pass_no_unreplicated_commit_and_miss_no_path() {
         "remove",
         "still sending",
         "conclude",
+        "pass an unlogged file",
         "release at once",
         "release",
         "reset",

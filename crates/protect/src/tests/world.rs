@@ -399,6 +399,7 @@ impl World {
                 }
                 // As in production, such a file counts as a temporary one.
                 capture if capture.has_left_unlogged(&self.disk.borrow()) => {
+                    self.driver.host.trace.push("pass an unlogged file");
                     let path = capture.inode.and_then(|inode| self.disk.borrow().path_of(inode));
                     unlogged.add(&member, path.is_some_and(|path| !is_in(EXCLUDED, &path)));
                     hold::Decision::Release

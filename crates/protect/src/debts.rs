@@ -64,6 +64,11 @@ impl Debts {
         self.note_unplaced(self.lowest_horizon(file, id));
     }
 
+    /// Has the rounds from this horizon on wait for a member.
+    pub fn charge(&mut self, id: u64, horizon: u64) {
+        add(&mut self.of_members, id, horizon);
+    }
+
     fn note_unplaced(&mut self, horizon: u64) {
         self.unplaced = Some(self.unplaced.map_or(horizon, |other| other.min(horizon)));
     }

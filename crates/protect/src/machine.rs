@@ -255,8 +255,11 @@ impl<H: Clone> Machine<H> {
             self.must_examine_again = false;
             return self.examine(now_ms, purpose);
         }
-        if let Purpose::Trace(_, unlogged) = &purpose {
+        if let Purpose::Trace(round, unlogged) = &purpose {
             self.trace_lingering(unlogged);
+            for member in unlogged.possible_copies.iter().filter_map(|file| self.members.get(file)) {
+                self.debts.charge(member.id, round.joined);
+            }
         }
         if self.postponed.is_empty() {
             let ids = self.members.values().map(|member| member.id);

@@ -189,11 +189,6 @@ impl Registry {
         self.databases.locked().iter().filter(|it| it.name.file.file_name() == file.file_name()).cloned().collect()
     }
 
-    /// Whether `file` has replaced a member that is still ending, and so may yet begin its stream.
-    fn was_just_superseded(&self, file: &Path) -> bool {
-        self.list_left().iter().any(|left| left.name.file == file && left.capture.is_superseded())
-    }
-
     pub fn list_left(&self) -> Vec<Arc<Database>> {
         self.left.locked().iter().map(|left| left.database.clone()).collect()
     }
@@ -367,8 +362,7 @@ impl Host for Launcher {
         // A new database claims no stream that this run has not had, so only a folder above it can have another owner.
         let is_listed = !name.relative.contains('/');
         // A start in an outage leaves a replacement of the last run to this one.
-        let is_replacement =
-            replaces_database || is_unlogged_successor(file) || self.registry.was_just_superseded(file);
+        let is_replacement = replaces_database || is_unlogged_successor(file);
         self.registry.rotations.note_join(&name.relative, is_replacement);
         // A catalog orders the commits of its databases by itself.
         if is_replacement && self.registry.files.get().is_none() {

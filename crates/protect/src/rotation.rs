@@ -63,6 +63,9 @@ struct Order {
     ages: BTreeMap<String, Age>,
     /// The members that have left since the last examination ended, with the new names of their files.
     departures: BTreeMap<String, Option<String>>,
+    /// The ages of the replacements that have left and are still being sent, by the numbers of their departures.
+    ending: BTreeMap<u64, Age>,
+    departure_count: u64,
     /// For each replacement, how often it has looked for copies.
     followed: BTreeMap<String, u32>,
 }
@@ -78,7 +81,8 @@ impl Order {
     /// The age of a replacement that waits for the older ones. One that a move precedes does not, so no two wait for each other.
     fn waiting_age(&self, name: &str) -> Option<Age> {
         let is_moved_here = || self.ages.keys().any(|other| self.chain(other).iter().any(|moved| *moved == name));
-        self.ages.get(name).copied().filter(|_| self.ages.len() <= ORDERED_REPLACEMENTS_MAX && !is_moved_here())
+        let waits = || self.ages.len() <= ORDERED_REPLACEMENTS_MAX && !self.arrivals.contains(name) && !is_moved_here();
+        self.ages.get(name).copied().filter(|_| waits())
     }
 
     fn overtaken(&self, is_member: impl Fn(&str) -> bool) -> Option<&String> {
@@ -93,13 +97,29 @@ impl Order {
     fn join(&mut self, name: &str, is_replacement: bool) {
         self.ages.remove(name);
         self.followed.remove(name);
-        // An arrival waits for no other, so that no two wait for each other.
-        if is_replacement {
-            self.arrivals.remove(name);
+        // An arrival waits for no other, so that no two wait for each other. It stays one until its stream has a state,
+        // because the program may save an archive again before that is sent.
+        if is_replacement && !self.arrivals.contains(name) {
             self.replacements.insert(name.to_owned(), None);
         } else {
             self.replacements.remove(name);
             self.arrivals.insert(name.to_owned());
+        }
+    }
+
+    /// Returns the number of the departure.
+    fn leave(&mut self, old: &str, new: Option<String>) -> u64 {
+        self.moves.extend(new.clone().map(|new| (old.to_owned(), new)));
+        self.departures.insert(old.to_owned(), new);
+        self.departure_count += 1;
+        self.ending.extend(self.ages.get(old).map(|age| (self.departure_count, *age)));
+        self.departure_count
+    }
+
+    fn end(&mut self, name: &str, departure: u64, is_stored: bool) {
+        self.ending.remove(&departure);
+        if is_stored {
+            self.arrivals.remove(name);
         }
     }
 
@@ -113,6 +133,8 @@ impl Order {
             let has_left = |name: &String| departures.contains_key(name) || upload(name) == Upload::Missing;
             let left = Vec::from_iter(awaited.iter_mut().flat_map(|names| names.extract_if(.., has_left)));
             let names = awaited.get_or_insert_with(|| self.arrivals.clone());
+            // A file that has taken the name of one that was not renamed may be its next save.
+            names.extend(left.iter().filter(|old| departures.get(*old).is_some_and(Option::is_none)).cloned());
             names.retain(|name| self.arrivals.contains(name));
             // One that has left may have arrived under another name. Other later arrivals would make the wait endless.
             let new_name =
@@ -142,9 +164,13 @@ impl Order {
         let moved = self.chain(name).into_iter().map_while(|name| bytes(upload(name)));
         // An arrival can turn out to continue a stream, and then follows the moves from its name.
         let is_first = |arrival: &&String| self.chain(arrival).iter().all(|moved| *moved != name);
-        let arrivals = awaited.into_iter().flatten().flatten().filter(is_first);
+        let arrivals =
+            awaited.into_iter().flatten().flatten().filter(|it| self.arrivals.contains(*it)).filter(is_first);
         let arrived = arrivals.chain(self.older_than(name)).map(|name| upload(name));
-        moved.chain(arrived.filter(|upload| *upload != Upload::Stuck).filter_map(bytes)).reduce(u64::saturating_add)
+        let arrived = arrived.filter(|upload| *upload != Upload::Stuck).filter_map(bytes);
+        // Those wait for nothing, and the next files of their names are younger.
+        let is_behind_end = self.waiting_age(name).is_some_and(|own| self.ending.values().any(|age| *age < own));
+        moved.chain(arrived).chain(is_behind_end.then_some(0)).reduce(u64::saturating_add)
     }
 }
 
@@ -227,11 +253,20 @@ impl Rotations {
         self.0.locked().order.moves.insert(old.to_owned(), new.to_owned());
     }
 
-    /// `new` is the name that the file of this member has now.
-    pub fn note_departure(&self, old: &str, new: Option<String>) {
-        let order = &mut self.0.locked().order;
-        order.moves.extend(new.clone().map(|new| (old.to_owned(), new)));
-        order.departures.insert(old.to_owned(), new);
+    /// `new` is the name that the file of this member has now. [`Self::note_end`] must follow, and gets the result.
+    pub fn note_departure(&self, old: &str, new: Option<String>) -> u64 {
+        self.0.locked().order.leave(old, new)
+    }
+
+    /// That member sends nothing more. `is_stored` says that its stream has a state of its file.
+    pub fn note_end(&self, name: &str, departure: u64, is_stored: bool) {
+        self.0.locked().order.end(name, departure, is_stored);
+    }
+
+    /// The new databases that have something to send.
+    pub fn unsent_arrivals<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) -> Vec<String> {
+        let (arrivals, members) = (self.0.locked().order.arrivals.clone(), LazyCell::new(|| Members::of(members())));
+        arrivals.into_iter().filter(|name| matches!(members.upload(name), Upload::Unsent(_))).collect()
     }
 
     /// Must precede the start of its capture, and [`Self::settle`] must follow.
@@ -317,112 +352,4 @@ impl Rotations {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn chain_is_awaited_to_its_end_and_a_swap_is_not() {
-        let moves = [("a", "b"), ("b", "c"), ("x", "y"), ("y", "x"), ("same", "same")];
-        let order =
-            Order { moves: moves.map(|(old, new)| (old.to_owned(), new.to_owned())).into(), ..Order::default() };
-        for (name, awaited) in [("a", &["b", "c"][..]), ("b", &["c"]), ("c", &[]), ("x", &[]), ("same", &[])] {
-            assert_eq!(order.chain(name), awaited, "{name}");
-        }
-    }
-
-    #[test]
-    fn replacement_follows_a_renamed_arrival_but_no_later_or_stuck_one() {
-        let mut order = Order::default();
-        let mut uploads = BTreeMap::from([("app", Upload::Unsent(0))]);
-        order.join("app", true);
-        assert_eq!(order.awaited_bytes("app", |name| uploads[name]), Some(0));
-        for (changes, awaited) in [
-            (&[("partial", Upload::Unsent(1)), ("damaged", Upload::Stuck)][..], Some(1)),
-            (&[("partial", Upload::Missing), ("archive", Upload::Unsent(2))], Some(2)),
-            (&[("tenant", Upload::Unsent(4))], Some(2)),
-            (&[("archive", Upload::Replicated)], None),
-        ] {
-            for (name, upload) in changes {
-                if uploads.insert(name, *upload).is_none() {
-                    order.join(name, false);
-                }
-            }
-            order.settle(|name| uploads[name]);
-            assert_eq!(order.awaited_bytes("app", |name| uploads[name]), awaited);
-        }
-    }
-
-    #[test]
-    fn replacement_outlasts_scratch_databases_that_keep_coming_and_going() {
-        let mut order = Order::default();
-        order.join("app", true);
-        let waits = (0..10).map(|number| {
-            let scratch = format!("scratch-{number}");
-            let upload =
-                |name: &str| if name == "app" || name == scratch { Upload::Unsent(1) } else { Upload::Missing };
-            order.join(&scratch, false);
-            order.settle(upload);
-            order.awaited_bytes("app", upload)
-        });
-        assert_eq!(waits.flatten().count(), 1 + FOLLOWED_DEPARTURES_MAX as usize);
-    }
-
-    /// Regression: each save through a temporary name made it wait for the temporary files of that moment.
-    #[test]
-    fn replacement_follows_every_rename_to_a_new_name_and_none_over_a_database() {
-        let mut order = Order::default();
-        let mut uploads = BTreeMap::new();
-        let mut step = |old: Option<&'static str>, joined: &[(&'static str, bool)]| {
-            if let Some(old) = old {
-                uploads.remove(old);
-                order.departures.insert(old.to_owned(), Some(joined[0].0.to_owned()));
-            }
-            for (name, is_replacement) in joined {
-                uploads.insert(*name, Upload::Unsent(1));
-                order.join(name, *is_replacement);
-            }
-            let upload = |name: &str| uploads.get(name).copied().unwrap_or(Upload::Missing);
-            order.settle(upload);
-            order.awaited_bytes("app", upload)
-        };
-        assert_eq!(step(None, &[("app", true), ("a", false)]), Some(1));
-        for (old, new) in [("a", "b"), ("b", "c"), ("c", "d"), ("d", "saved.tmp")] {
-            assert_eq!(step(Some(old), &[(new, false)]), Some(1));
-        }
-        assert_eq!(step(Some("saved.tmp"), &[("saved", true), ("saved.tmp", false), ("other.tmp", false)]), None);
-    }
-
-    #[test]
-    fn replacement_that_leaves_unsent_is_overtaken_until_the_examination_ends() {
-        let mut order = Order::default();
-        order.join("app", true);
-        order.ages.insert("app".to_owned(), Age::default());
-        order.settle(|_| Upload::Unsent(0));
-        assert_eq!(order.overtaken(|_| true), None);
-        assert_eq!(order.overtaken(|_| false).map(String::as_str), Some("app"));
-        order.settle(|_| Upload::Missing);
-        assert_eq!(order.overtaken(|_| false), None);
-    }
-
-    #[test]
-    fn replacements_follow_older_ones_and_never_each_other() {
-        const NAMES: [&str; 4] = ["a", "b", "c", "d"];
-        // Each name is moved to any name or to none, and has any of three ages.
-        let digits =
-            |number: usize, base: usize| (0..NAMES.len() as u32).map(move |place| number / base.pow(place) % base);
-        for (moves, ages) in (0..5_usize.pow(4)).flat_map(|moves| (0..3_usize.pow(4)).map(move |ages| (moves, ages))) {
-            let mut order = Order::default();
-            for ((name, new), age) in NAMES.into_iter().zip(digits(moves, 5)).zip(digits(ages, 3)) {
-                order.moves.extend(NAMES.get(new).map(|new| (name.to_owned(), (*new).to_owned())));
-                order.ages.insert(name.to_owned(), Age { changed_at: (age as i64, 0), ..Age::default() });
-            }
-            let mut sent = Vec::new();
-            while sent.len() < NAMES.len() {
-                let upload = |name: &str| if sent.contains(&name) { Upload::Replicated } else { Upload::Unsent(1) };
-                let is_ready = |name: &&str| !sent.contains(name) && order.awaited_bytes(name, upload).is_none();
-                sent.push(NAMES.into_iter().rfind(is_ready).unwrap_or_else(|| panic!("{:?} {ages}", order.moves)));
-            }
-            assert!(!order.moves.is_empty() || sent.is_sorted_by_key(|name| order.ages[*name]), "{sent:?}");
-        }
-    }
-}
+mod tests;

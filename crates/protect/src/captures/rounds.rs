@@ -44,9 +44,13 @@ impl Captures {
                     // A wait for a database that waits for another would see no progress, and time out.
                     members.sort_by_cached_key(|member| self.registry.rotations.rank(&member.handle.name.relative));
                     let wait = self.files.as_ref().map(|files| files.barrier().begin_wait());
+                    let overwrites = count_early_overwrites(&members);
                     let result = match await_all(&members, timeout, self.files.as_ref()) {
                         Some(failed) => Input::Replicated(round, Some(failed.clone())),
-                        None => self.find_unlogged(&members).into_input(round),
+                        None => {
+                            let is_disturbed = is_pursuing || count_early_overwrites(&members) > overwrites;
+                            self.find_unlogged(&members, is_disturbed).into_input(round)
+                        }
                     };
                     let is_replicated = matches!(result, Input::Replicated(_, None));
                     if is_replicated && wait.is_some_and(|wait| !wait.finish(timeout, &|| self.list())) {
@@ -69,12 +73,19 @@ impl Captures {
     }
 
     /// Among the members that a wait has just passed. Those that had left before it have passed their debts on.
-    fn find_unlogged(&self, members: &[Member<Arc<Database>>]) -> Unlogged {
+    fn find_unlogged(&self, members: &[Member<Arc<Database>>], is_disturbed: bool) -> Unlogged {
         let mut unlogged = Unlogged::default();
         let Some(directory) = &self.directory else { return unlogged };
         for member in members.iter().filter(|member| !member.has_left && member.handle.capture.has_left_unlogged()) {
             let path = member.handle.capture.last_path();
             unlogged.add(member, path.is_some_and(|path| path != member.file && directory.covers(&path)));
+        }
+        // The wait for a file without a commit passes, and the program may have emptied it just before.
+        let has_passed_empty = members.iter().any(|it| !it.has_left && it.handle.capture.logged_commit() == 0);
+        if is_disturbed || has_passed_empty {
+            self.step(Input::Tick);
+            let names = self.registry.rotations.unsent_arrivals(|| self.list());
+            unlogged.possible_copies = names.iter().map(|name| directory.root.join(name)).collect();
         }
         unlogged
     }
@@ -97,6 +108,10 @@ impl Captures {
             _ => Input::Owned(round, self.record_renames(timeout).is_ok()),
         }
     }
+}
+
+fn count_early_overwrites(members: &[Member<Arc<Database>>]) -> u64 {
+    members.iter().map(|member| member.handle.capture.count_early_overwrites()).sum()
 }
 
 /// Returns the member for which the wait failed.

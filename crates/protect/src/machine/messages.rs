@@ -4,9 +4,9 @@ use crate::error::Error;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-/// How often a round looks for copies of databases that are gone before they were logged. A program that keeps creating
+/// How often a round looks for copies of databases that are gone before they were sent. A program that keeps creating
 /// and deleting scratch databases would otherwise hold it for good.
-const COPY_SEARCHES_MAX: u32 = 2;
+const COPY_SEARCHES_MAX: u32 = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
@@ -57,11 +57,14 @@ pub(crate) struct Round {
     pub(super) copy_searches: u32,
 }
 
-/// The members that a round's wait has passed because their files had left their names with unlogged commits.
+/// Where the rows of a round's responses may be, although its wait has failed for no member.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Unlogged {
+    /// The members that the wait has passed because their files had left their names with unlogged commits.
     pub(super) files: BTreeMap<u64, PathBuf>,
     has_renamed: bool,
+    /// The new databases that are not replicated, if an awaited one was replaced, emptied or overwritten meanwhile.
+    pub possible_copies: Vec<PathBuf>,
 }
 
 impl Unlogged {
@@ -73,12 +76,17 @@ impl Unlogged {
         }
     }
 
-    /// What the machine gets after a wait that has failed for no member.
-    pub fn into_input<H>(self, round: Round) -> Input<H> {
+    /// What the machine gets after that wait.
+    pub fn into_input<H>(mut self, mut round: Round) -> Input<H> {
+        let may_search = round.copy_searches < COPY_SEARCHES_MAX;
         // A file that was deleted or has left the directory may have been copied first.
-        let searches_copies = !self.has_renamed && !self.files.is_empty() && round.copy_searches < COPY_SEARCHES_MAX;
-        let round = Round { copy_searches: round.copy_searches + u32::from(searches_copies), ..round };
-        if self.has_renamed || searches_copies { Input::Passed(round, self) } else { Input::Replicated(round, None) }
+        let has_deleted = !self.has_renamed && !self.files.is_empty();
+        let searches = may_search && (has_deleted || !self.possible_copies.is_empty());
+        round.copy_searches += u32::from(searches);
+        if !searches {
+            self.possible_copies.clear();
+        }
+        if self.has_renamed || searches { Input::Passed(round, self) } else { Input::Replicated(round, None) }
     }
 }
 

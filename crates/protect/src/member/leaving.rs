@@ -31,6 +31,8 @@ pub(crate) struct Left {
     was_busy: bool,
     /// The catalog records its deletion.
     is_in_catalog: bool,
+    /// Its number in the order of uploads.
+    place: u64,
     /// `false` until it has a thread.
     is_sending: bool,
 }
@@ -38,6 +40,7 @@ pub(crate) struct Left {
 /// What the thread of such a member needs.
 struct Sending {
     database: Arc<Database>,
+    place: u64,
     registry: Arc<Registry>,
     alarm: Sender<()>,
 }
@@ -49,6 +52,8 @@ impl Sending {
         // A report that has listed this member must not follow its close.
         drop(self.registry.reporting.locked());
         self.database.capture.send_rest(&|| self.registry.is_closing.load(SeqCst));
+        let Database { name, capture, .. } = &*self.database;
+        self.registry.rotations.note_end(&name.relative, self.place, capture.is_file_replicated());
         // The run may have ended.
         _ = self.alarm.send(());
     }
@@ -124,7 +129,7 @@ impl Launcher {
         successors::record_origin(&self.registry, database);
         capture.leave();
         let new = self.directory.as_ref().zip(capture.current_path()).and_then(|(it, path)| it.name(&path).ok());
-        self.registry.rotations.note_departure(&name.relative, new.map(|new| new.relative));
+        let place = self.registry.rotations.note_departure(&name.relative, new.map(|new| new.relative));
         let departure = capture.departure().filter(|_| name.is_in_directory());
         // A file that cannot be examined was not deleted.
         let is_in_catalog = self.registry.files.get().is_some()
@@ -136,6 +141,7 @@ impl Launcher {
             departure: departure.clone(),
             was_busy,
             is_in_catalog,
+            place,
             is_sending: false,
         };
         self.registry.left.locked().push(left);
@@ -160,8 +166,12 @@ impl Launcher {
         let Some(left) = all.iter_mut().find(|it| Arc::ptr_eq(&it.database, database) && !it.is_sending) else {
             return;
         };
-        let sending =
-            Sending { database: database.clone(), registry: self.registry.clone(), alarm: self.alarm.clone() };
+        let sending = Sending {
+            database: database.clone(),
+            place: left.place,
+            registry: self.registry.clone(),
+            alarm: self.alarm.clone(),
+        };
         let unstarted = spawn_with("highwater-end", sending, Sending::run).err();
         let is_closing = self.registry.is_closing.load(SeqCst);
         left.is_sending = unstarted.is_none() || is_closing;

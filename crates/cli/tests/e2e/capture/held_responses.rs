@@ -1,11 +1,13 @@
 //! Databases that leave their names while a response waits for them.
 
+use super::closing::unseen;
 use super::directories::confirm;
 use super::gate::{assert_silent, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::insert;
 use super::vacated::{LIVE, rename};
+use crate::content::stock_write;
 use crate::fixture::wait_for;
 use rusqlite::Connection;
 use std::fs;
@@ -23,13 +25,27 @@ enum Move {
     /// The `-wal` stays behind, and the member with it.
     RenameWithoutWal,
     CopyAndDelete,
+    CopyAndReplace,
+    CopyAndOverwrite,
+    /// The file that is renamed has only just replaced the first.
+    SaveAndRotate,
 }
+
+const MOVES: [Move; 7] = [
+    Move::Rename,
+    Move::RenameWhileOpen,
+    Move::RenameWithoutWal,
+    Move::CopyAndDelete,
+    Move::CopyAndReplace,
+    Move::CopyAndOverwrite,
+    Move::SaveAndRotate,
+];
 
 /// Regression: a file that had left before its first state was logged counted as a temporary one.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn response_follows_a_new_database_to_its_next_name() {
-    for how in [Move::Rename, Move::RenameWhileOpen, Move::RenameWithoutWal, Move::CopyAndDelete] {
+    for how in MOVES {
         let place = Place::new(Kind::Server);
         create(&place, "data/other.db", 1);
         let gated = place.gated("URL data/");
@@ -38,6 +54,8 @@ fn response_follows_a_new_database_to_its_next_name() {
         *held() = Some(("PUT /v1/stream/apps/app/new.db ", false));
         place.link.refuses_commits.store(true, SeqCst);
         create(&place, "built.db", 7);
+        // A second commit, so that a file with only one is plainly another database.
+        stock_write(&place.path("built.db"), "CREATE TABLE other (n)");
         rename(&place, "built.db", NEW);
         let open = matches!(how, Move::RenameWhileOpen | Move::RenameWithoutWal).then(|| {
             let open = Connection::open(place.path(NEW)).unwrap();
@@ -49,14 +67,32 @@ fn response_follows_a_new_database_to_its_next_name() {
         let client = respond(&gated);
         wait_for("the creation of its stream", || held().filter(|(_, has_come)| *has_come));
         std::thread::sleep(STEP);
-        if how == Move::CopyAndDelete {
-            fs::copy(place.path(NEW), place.path(LIVE)).unwrap();
-            fs::remove_file(place.path(NEW)).unwrap();
-        } else {
-            rename(&place, NEW, LIVE);
-        }
+        create(&place, "next.db", 9);
+        let copy = |from, to| _ = fs::copy(place.path(from), place.path(to)).unwrap();
+        unseen(&gated, || match how {
+            Move::Rename | Move::RenameWhileOpen | Move::RenameWithoutWal => rename(&place, NEW, LIVE),
+            Move::CopyAndDelete => {
+                copy(NEW, LIVE);
+                fs::remove_file(place.path(NEW)).unwrap();
+            }
+            Move::CopyAndReplace => {
+                copy(NEW, LIVE);
+                rename(&place, "next.db", NEW);
+            }
+            Move::CopyAndOverwrite => {
+                copy(NEW, LIVE);
+                copy("next.db", NEW);
+            }
+            Move::SaveAndRotate => {
+                copy(NEW, "saved.db");
+                for (from, to) in [("saved.db", NEW), (NEW, LIVE), ("next.db", NEW)] {
+                    rename(&place, from, to);
+                }
+            }
+        });
         *held() = None;
         std::thread::sleep(STEP);
+        eprintln!("{how:?}");
         assert_silent(&client);
         place.link.refuses_commits.store(false, SeqCst);
         assert_eq!(line(&client), Ok("saved\n".to_owned()), "{how:?}");

@@ -57,6 +57,8 @@ pub(crate) struct Queue {
     pub has_lost_folder: bool,
     /// The worker has read a file that replaces a database, and will log it even if it is replaced too.
     pub keeps_turn: bool,
+    /// How often another database was written over one that was not replicated yet.
+    pub early_overwrites: u64,
     started: Instant,
 }
 
@@ -85,6 +87,7 @@ impl Shared {
             is_asleep: false,
             has_lost_folder: false,
             keeps_turn: false,
+            early_overwrites: 0,
             started: Instant::now(),
         };
         Self {

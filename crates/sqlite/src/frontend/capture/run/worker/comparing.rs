@@ -111,6 +111,7 @@ impl Worker {
         let last_lsn = mirror.engine.last_lsn();
         // The rows of a file that is still unsent are not confirmed. Each further wait would prolong the first.
         let is_sent = mirror.engine.progress().acknowledged_lsn >= lock(&self.shared.queue).opened_lsn;
+        lock(&self.shared.queue).early_overwrites += u64::from(!is_sent);
         let Some(guard) = self.context.overwrite_guard().filter(|_| is_sent).cloned() else { return log() };
         // First, because the order forgets a file that is replicated.
         lock(&self.shared.queue).opened_lsn = last_lsn + 1;

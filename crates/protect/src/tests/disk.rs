@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::{Duration, SystemTime};
 
 pub(super) const ROOT: &str = "/data";
 
@@ -173,7 +174,12 @@ impl Files for SharedDisk {
         if path == Path::new(ROOT) {
             return Some((0, 0));
         }
-        self.disk.borrow().files.get(path).map(|inode| (1, *inode as u64))
+        // Any file may get the inode of the last one of its name.
+        self.disk.borrow().files.contains_key(path).then_some((1, 0))
+    }
+
+    fn created_at(&self, path: &Path) -> Option<SystemTime> {
+        self.disk.borrow().files.get(path).map(|inode| SystemTime::UNIX_EPOCH + Duration::from_secs(*inode as u64))
     }
 
     fn find_unfinished(&self, file: &Path, _: Option<UnfinishedCopy>) -> Option<UnfinishedCopy> {

@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -37,6 +38,8 @@ pub(crate) trait Files {
     fn is_writable(&self, directory: &Path) -> bool;
     /// The device and the inode.
     fn identity(&self, path: &Path) -> Option<(u64, u64)>;
+    /// Tells a file from a deleted one that had its inode. `None` if the file system does not record it.
+    fn created_at(&self, path: &Path) -> Option<SystemTime>;
     /// See [`UnfinishedCopy::find`].
     fn find_unfinished(&self, file: &Path, earlier: Option<UnfinishedCopy>) -> Option<UnfinishedCopy>;
     /// Whether a process is known to write the database as SQLite would not.
@@ -105,6 +108,10 @@ impl Files for OsFiles {
 
     fn identity(&self, path: &Path) -> Option<(u64, u64)> {
         path.metadata().ok().map(|found| (found.dev(), found.ino()))
+    }
+
+    fn created_at(&self, path: &Path) -> Option<SystemTime> {
+        path.metadata().and_then(|found| found.created()).ok()
     }
 
     fn find_unfinished(&self, file: &Path, earlier: Option<UnfinishedCopy>) -> Option<UnfinishedCopy> {

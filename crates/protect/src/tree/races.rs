@@ -7,15 +7,29 @@ use super::files::Files;
 use super::walk::Found;
 use crate::platform::{Change, Watcher};
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// Each examination can seem to miss a path, as that of a busy file in a folder which has left the directory.
 const REPEATS_MAX: u32 = 4;
 
+/// The inode alone is not enough, because a new file often gets that of the one which was deleted last.
+#[derive(PartialEq, Eq)]
+struct Identity {
+    inode: Option<(u64, u64)>,
+    created_at: Option<SystemTime>,
+}
+
+impl Identity {
+    fn of(files: &impl Files, file: &Path) -> Self {
+        Self { inode: files.identity(file), created_at: files.created_at(file) }
+    }
+}
+
 #[derive(Default)]
 pub(super) struct Races {
     /// The new databases of the last examination, and the files that they were.
-    found: BTreeMap<PathBuf, Option<(u64, u64)>>,
+    found: BTreeMap<PathBuf, Identity>,
     /// Its walk may have missed a file that was there when the events were read.
     has_missed_path: bool,
     repeats: u32,
@@ -35,12 +49,13 @@ impl Races {
     }
 
     pub fn note_databases(&mut self, files: &impl Files, databases: &BTreeSet<PathBuf>) {
-        self.found = databases.iter().map(|file| (file.clone(), files.identity(file))).collect();
+        self.found = databases.iter().map(|file| (file.clone(), Identity::of(files, file))).collect();
     }
 
     /// Whether the examination must be repeated. It follows the starts of its databases.
     pub fn is_outrun(&mut self, files: &impl Files) -> bool {
-        let has_other_file = std::mem::take(&mut self.found).iter().any(|(file, found)| files.identity(file) != *found);
+        let has_other_file =
+            std::mem::take(&mut self.found).iter().any(|(file, found)| Identity::of(files, file) != *found);
         let has_missed_path = std::mem::take(&mut self.has_missed_path) && self.repeats < REPEATS_MAX;
         self.repeats = if has_missed_path { self.repeats + 1 } else { 0 };
         has_missed_path || has_other_file

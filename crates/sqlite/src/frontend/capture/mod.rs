@@ -32,6 +32,7 @@ mod retention;
 mod run;
 mod setup;
 mod source;
+mod spares;
 mod start;
 mod status;
 mod stream_end;

@@ -1,8 +1,8 @@
 //! How a capture is used, besides its options.
 
 use super::end::End;
-use super::mirror::spare::Spares;
 use super::options::CaptureError;
+use super::spares::Spares;
 use super::stream_end::StreamEnd;
 use crate::formats::meta::Meta;
 use crate::local::bind::BoundStream;
@@ -149,6 +149,16 @@ impl Setup {
     #[must_use]
     pub fn has_predecessor(&self, file: &std::path::Path) -> bool {
         crate::sys::guard::lock(&self.predecessors).contains_key(file)
+    }
+
+    /// Closes the mirror that was kept for the next database of this name, because none has come.
+    pub fn close_spare_mirror(&self, file: &std::path::Path) {
+        self.spares.close(file);
+    }
+
+    /// The same for every name, at the end of a run.
+    pub fn close_spare_mirrors(&self) {
+        self.spares.close_all();
     }
 
     /// Tells the server what kind of writer this is.

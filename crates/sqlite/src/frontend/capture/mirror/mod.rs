@@ -35,11 +35,10 @@ use highwater_client::code::{Class, Code, Coded as _};
 use highwater_disk::OpenMode;
 use history::{Entry, History, Past};
 use image::{Difference, Image};
-use spare::Spare;
 use stage::{Base, OpenMirror, Stage, mark_as_wal};
 use state::State;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -60,7 +59,7 @@ pub(crate) struct Mirror {
     context: Context,
     ages: Mutex<Ages>,
     history: Mutex<History>,
-    /// A [`Spare`] has its engine, which this one must neither write nor close.
+    /// Its engine is kept for the next capture, so this one must neither write nor close it.
     is_handed_over: AtomicBool,
 }
 
@@ -222,34 +221,6 @@ impl Mirror {
         ages.logged(engine.last_lsn(), Instant::now());
         let (context, ages) = (context.clone(), Mutex::new(ages));
         Ok(Self { engine, replication, snapshots, owner, context, ages, history, is_handed_over: false.into() })
-    }
-
-    /// Leaves its engine and its claim to the next database of its name. The stream must have every commit.
-    pub fn hand_over(&self) -> io::Result<()> {
-        assert_eq!(self.engine.pending_bytes(), 0, "a spare mirror may be dropped");
-        // The next capture may have cleared the folder, which must get no file of this one.
-        if self.require_running().is_err() || !self.engine.is_at_original_path() {
-            return Err(io::Error::other("the mirror has stopped or moved"));
-        }
-        self.sync_history()?;
-        self.checkpoint()?;
-        let history = Mutex::new(History::open(&self.context)?);
-        // The end of its capture has lifted the ceiling, which must hold the next database's commits again.
-        if let Some(ceiling) = self.engine.ceiling.get() {
-            ceiling.commit.store(self.engine.last_lsn(), SeqCst);
-        }
-        self.is_handed_over.store(true, SeqCst);
-        drop(Spare::new(Self {
-            engine: self.engine.clone(),
-            replication: self.replication.clone(),
-            snapshots: self.snapshots.clone(),
-            owner: self.owner.clone(),
-            context: self.context.clone(),
-            ages: Mutex::default(),
-            history,
-            is_handed_over: false.into(),
-        }));
-        Ok(())
     }
 
     /// Whether it was closed with every commit in its stream.

@@ -1,32 +1,19 @@
-//! Keeps the mirror of a name open between a database and the file that replaces it.
-//!
-//! That file then needs no download and no claim. The mirror has no unsent commit, so dropping it loses nothing.
+//! Passes the open mirror of a name from one capture to the next.
 
+use super::history::History;
 use super::{Mirror, verify};
 use crate::frontend::capture::context::Context;
-use crate::frontend::capture::setup::Setup;
+use crate::frontend::capture::spares::Kept;
 use crate::local::engine::open::open_meta;
-use crate::sys::guard::lock;
-use std::collections::BTreeMap;
-use std::fmt;
+use std::io;
 use std::ops::Deref;
-use std::path::{Path, PathBuf};
 use std::sync::Mutex;
+use std::sync::atomic::Ordering::SeqCst;
 
-/// The spare mirrors that no capture is using, with their [lost turns](Spare::lost_turns), by name.
-#[derive(Default)]
-pub(crate) struct Spares(Mutex<BTreeMap<PathBuf, (Mirror, u32)>>);
-
-impl fmt::Debug for Spares {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str("Spares")
-    }
-}
-
-/// A mirror that has no commit of its name's current file. It returns to the [`Spares`] unless it is used.
+/// A mirror that has no commit of its name's current file. Unless it is used, it is kept for the next one.
 pub(crate) struct Spare {
     mirror: Option<Mirror>,
-    /// How many files have waited for their turn with it, and were not logged.
+    /// See [`Kept::lost_turns`].
     pub lost_turns: u32,
 }
 
@@ -37,8 +24,12 @@ impl Spare {
 
     /// The one that an earlier capture or attempt has left under this name.
     pub fn take(context: &Context) -> Option<Self> {
-        let (mut mirror, lost_turns) = lock(&context.setup.as_ref()?.spares.0).remove(context.member_path())?;
-        mirror.context = context.clone();
+        let Kept { engine, replication, snapshots, owner, lost_turns } =
+            context.setup.as_ref()?.spares.take(context.member_path())?;
+        let history = Mutex::new(History::open(context).inspect_err(|_| engine.close()).ok()?);
+        let (context, ages) = (context.clone(), Mutex::default());
+        let mirror =
+            Mirror { engine, replication, snapshots, owner, context, ages, history, is_handed_over: false.into() };
         Some(Self { mirror: Some(mirror), lost_turns })
     }
 
@@ -67,26 +58,36 @@ impl Deref for Spare {
 
 impl Drop for Spare {
     fn drop(&mut self) {
-        if let Some(mirror) = self.mirror.take()
-            && let Some(spares) = mirror.context.setup.as_ref().map(|setup| setup.spares.clone())
-        {
-            lock(&spares.0).insert(mirror.context.member_path().to_owned(), (mirror, self.lost_turns));
+        if let Some(mirror) = &self.mirror {
+            mirror.keep(self.lost_turns);
         }
     }
 }
 
-impl Setup {
-    /// Closes the mirror that was kept for the next database of this name, because none has come.
-    pub fn close_spare_mirror(&self, file: &Path) {
-        let spare = lock(&self.spares.0).remove(file);
-        if let Some((mirror, _)) = spare {
-            mirror.owner.close();
+impl Mirror {
+    /// Leaves its engine and its claim to the next database of its name. The stream must have every commit.
+    pub fn hand_over(&self) -> io::Result<()> {
+        assert_eq!(self.engine.pending_bytes(), 0, "a spare mirror may be closed");
+        // The next capture may have cleared the folder, which must get no file of this one.
+        if self.require_running().is_err() || !self.engine.is_at_original_path() {
+            return Err(io::Error::other("the mirror has stopped or moved"));
         }
+        self.sync_history()?;
+        self.checkpoint()?;
+        // The end of its capture has lifted the ceiling, which must hold the next database's commits again.
+        if let Some(ceiling) = self.engine.ceiling.get() {
+            ceiling.commit.store(self.engine.last_lsn(), SeqCst);
+        }
+        self.keep(0);
+        Ok(())
     }
 
-    /// The same for every name, at the end of a run.
-    pub fn close_spare_mirrors(&self) {
-        let files = Vec::from_iter(lock(&self.spares.0).keys().cloned());
-        files.iter().for_each(|file| self.close_spare_mirror(file));
+    fn keep(&self, lost_turns: u32) {
+        let Some(setup) = &self.context.setup else { return };
+        let (engine, replication) = (self.engine.clone(), self.replication.clone());
+        let kept =
+            Kept { engine, replication, snapshots: self.snapshots.clone(), owner: self.owner.clone(), lost_turns };
+        self.is_handed_over.store(true, SeqCst);
+        setup.spares.keep(self.context.member_path(), kept);
     }
 }

@@ -83,7 +83,9 @@ pub(crate) fn await_ends(context: &Context, source: &Source) -> Result<Option<Sp
 
 /// Clears a capture folder that was left behind, or was copied or moved here with its database.
 pub(crate) fn discard_mirror(context: &Context) -> Result<()> {
-    drop(Spare::take(context).map(Spare::into_mirror));
+    if let Some(kept) = context.setup.as_ref().and_then(|setup| setup.spares.take(context.member_path())) {
+        kept.engine.close();
+    }
     if context.has_mirror()? {
         rebuild::retire(context, false)?.delete_if_sent(context);
     }

@@ -108,7 +108,8 @@ pub(super) fn content(files: &impl Files, path: &Path) -> io::Result<Option<Unco
     let head = files.head(path, HEADER_BYTES)?;
     let wal = with_suffix(path, "-wal");
     let content = classify(&head.bytes, head.file_bytes, || {
-        files.head(&wal, 0).is_ok_and(|wal| wal.file_bytes > 0) || files.exists(&with_suffix(path, "-journal"))
+        files.head(&wal, 0).is_ok_and(|wal| wal.file_bytes > 0)
+            || is_live_journal(files, &with_suffix(path, "-journal"))
     });
     let has_frames = || files.head(&wal, WAL_MAGIC.len()).is_ok_and(|wal| wal.bytes == WAL_MAGIC);
     Ok(if content == Some(Uncovered::Plain) && has_frames() { Some(Uncovered::Encrypted) } else { content })

@@ -8,7 +8,7 @@ use highwater_disk::File;
 use std::io;
 use std::ops::Range;
 
-const MAGIC: &[u8] = b"SQLite format 3\0";
+pub(crate) const MAGIC: &[u8] = b"SQLite format 3\0";
 pub(crate) const HEADER_BYTES: usize = 100;
 const RESERVED_BYTES: usize = 20;
 const CHANGE_COUNTER: Range<usize> = 24..28;

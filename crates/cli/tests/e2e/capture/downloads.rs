@@ -2,7 +2,7 @@
 
 use super::closing::unseen;
 use super::directories::confirm;
-use super::gate::{Gated, assert_silent, respond};
+use super::gate::{Gated, assert_silent, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
 use super::site::{ROWS, insert};
@@ -11,6 +11,7 @@ use crate::fixture::wait_for;
 use std::fs::{self, File};
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
+use std::time::Duration;
 
 const MAIN: &str = "data/main.db";
 const NEW: &str = "data/new.db";
@@ -140,6 +141,53 @@ fn upload_in_several_requests_can_reuse_the_name_of_a_renamed_database_and_outla
     confirm(&gated);
     assert!(fs::read(place.path(NEW)).unwrap() == remote);
     assert_eq!(place.restored("URL/new.db"), "7");
+}
+
+/// Regression: the examination took the empty file for a database, and its capture then stopped the program.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn empty_file_under_a_freed_name_may_get_other_contents_before_its_capture_starts() {
+    /// Less than the quiet time that the start of that capture waits for.
+    const GAP: Duration = Duration::from_millis(50);
+    for contents in [&[0; 8_192][..], b"no database", b"SQLite format 3\0 and no more"] {
+        let (place, gated, remote) = start("", "DELETE");
+        create(&place, NEW, 1);
+        confirm(&gated);
+        fs::rename(place.path(NEW), place.path("data/first.db")).unwrap();
+        confirm(&gated);
+        let file = File::create(place.path(NEW)).unwrap();
+        let client = respond(&gated);
+        std::thread::sleep(GAP);
+        file.write_all_at(contents, 0).unwrap();
+        assert_eq!(line(&client), Ok("saved\n".to_owned()));
+        confirm(&gated);
+        file.write_all_at(&remote, 0).unwrap();
+        confirm(&gated);
+        assert_eq!(place.restored("URL/new.db"), "7");
+    }
+}
+
+/// Regression: the log made the first part pass for a database, whose capture stopped the program.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn slow_copy_beside_a_leftover_log_is_stored_once_it_is_whole() {
+    for (suffix, log, holds_responses) in
+        [("-journal", &[][..], false), ("-journal", &[0; 4_616], false), ("-wal", &[0; 32], true)]
+    {
+        let (place, mut gated, remote) = start("", "DELETE");
+        fs::write(place.path(&format!("{NEW}{suffix}")), log).unwrap();
+        let file = File::create(place.path(NEW)).unwrap();
+        write_chunk(&file, &remote, 0);
+        if holds_responses {
+            gated.capture.wait_for("is captured once");
+        } else {
+            confirm(&gated);
+        }
+        file.write_all_at(&remote, 0).unwrap();
+        confirm(&gated);
+        assert_stored(&place, "URL/new.db", 1, &remote);
+        wait_for("the verdict", || (place.run("db status data/ --check").status == 0).then_some(()));
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! Opens a database that has appeared while the application runs, and gives it a mirror.
 
 use super::Worker;
+use crate::formats::first_page::MAGIC;
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::decide::machine::Outcome;
 use crate::frontend::capture::mirror::Mirror;
@@ -12,6 +13,7 @@ use crate::frontend::capture::run::follower;
 use crate::frontend::capture::run::succession;
 use crate::frontend::capture::source::{ReadError, Source};
 use crate::frontend::capture::start::rebuild::{Arrival, upload};
+use crate::local::engine::Layout;
 use crate::sys::guard::lock;
 use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
@@ -156,9 +158,14 @@ impl Worker {
         let is_locked = source.is_locked()?;
         let version = Version::at(&self.context.source.database)?;
         let has_changed = std::mem::replace(&mut self.last_version, version) != version;
+        let is_member = self.context.root().is_some();
         match view.defect {
-            // The file is being overwritten, and is found again once it is a database.
-            Some(_) if has_changed && !is_locked && self.context.root().is_some() => source.note_emptied(),
+            // An examination would take it for a database again at once, since its log might have the missing pages.
+            Some(_) if is_member && !is_locked && is_cut_short_beside_log(&self.context.source, &view.header) => {
+                return Err(self.context.error(Code::Io, "is captured once the copy that is writing it has ended"));
+            }
+            // The program has changed it since the examination. It is found again once it is a database.
+            Some(_) if is_member && !is_locked => source.note_emptied(),
             Some(why) if !has_changed && !is_locked => return Err(self.context.not_a_database(why)),
             None if view.pages > 0 || self.context.is_blank.load(Ordering::SeqCst) => {}
             _ => return Ok(None),
@@ -184,4 +191,10 @@ impl Worker {
         }
         self.created_at.get_or_insert_with(Instant::now).elapsed() < CREATION_MAX
     }
+}
+
+/// `header` is that of a file which is no complete database.
+fn is_cut_short_beside_log(layout: &Layout, header: &[u8]) -> bool {
+    let has_log = |suffix| layout.sidecar(suffix).metadata().is_ok_and(|log| log.len() > 0);
+    header.starts_with(MAGIC) && ["-wal", "-journal"].into_iter().any(has_log)
 }

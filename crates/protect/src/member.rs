@@ -14,7 +14,7 @@ use crate::names::stream_url;
 use crate::ownership::{Guard, Ownership};
 use crate::platform::Watcher;
 use crate::renames::{Captured, Renames};
-use crate::rotation::{Age, Rotations};
+use crate::rotation::{Age, Awaited, Rotations};
 use crate::tree::classify::{has_no_place_for_folder, has_stream};
 use crate::tree::exclude::{Exclusions, is_excluded};
 use crate::tree::files::OsFiles;
@@ -205,6 +205,7 @@ struct Turn {
     registry: Weak<Registry>,
     name: String,
     file: PathBuf,
+    awaited: Awaited,
     alarm: Sender<()>,
 }
 
@@ -221,7 +222,7 @@ impl ReplacementGuard for Turn {
 
     fn awaited_bytes(&self) -> Option<u64> {
         let registry = self.registry.upgrade()?;
-        registry.rotations.awaited_bytes(&self.name, || registry.databases.locked().clone())
+        registry.rotations.awaited_bytes(&self.name, self.awaited, || registry.databases.locked().clone())
     }
 }
 
@@ -274,8 +275,7 @@ impl Launcher {
         setup.has_hung = name.ownership.has_hung.load(Ordering::SeqCst);
         if name.is_in_directory() {
             setup.root = self.directory.as_ref().map(|directory| directory.root.clone());
-            // A catalog orders the commits of its databases by itself.
-            setup.overwrite_guard = setup.file_guard.is_none().then(|| self.replacement_guard(&name));
+            setup.overwrite_guard = Some(self.replacement_guard(&name, Awaited::All));
         }
         setup.leaves_alone = name.matches(&self.left_alone);
         let options = Options { report: Arc::new(report), ..self.options.clone() };
@@ -283,11 +283,12 @@ impl Launcher {
     }
 
     /// Makes the database of this name wait for those that may have the rows which it replaces.
-    pub fn replacement_guard(&self, name: &Named) -> Arc<dyn ReplacementGuard> {
+    pub fn replacement_guard(&self, name: &Named, awaited: Awaited) -> Arc<dyn ReplacementGuard> {
         Arc::new(Turn {
             registry: Arc::downgrade(&self.registry),
             name: name.relative.clone(),
             file: name.file.clone(),
+            awaited,
             alarm: self.alarm.clone(),
         })
     }
@@ -364,12 +365,13 @@ impl Host for Launcher {
         // A start in an outage leaves a replacement of the last run to this one.
         let is_replacement = replaces_database || is_unlogged_successor(file);
         self.registry.rotations.note_join(&name.relative, is_replacement);
-        // A catalog orders the commits of its databases by itself.
-        if is_replacement && self.registry.files.get().is_none() {
+        if is_replacement {
             self.registry.rotations.note_age(&name.relative, Age::of(file));
         }
         let (launch, options, mut setup) = self.prepare(name, is_listed);
-        setup.replacement_guard = Some(self.replacement_guard(&launch.name));
+        // A cut needs every member logged at once, so the other waits then precede only the upload.
+        let awaited = if setup.file_guard.is_some() { Awaited::NewNames } else { Awaited::All };
+        setup.replacement_guard = Some(self.replacement_guard(&launch.name, awaited));
         self.leftovers.remove_now(file);
         let database = match Capture::start_new(&launch.name.url, file, options, setup) {
             Err(_) if !file.is_file() => return Ok(None),

@@ -51,6 +51,14 @@ enum Upload {
     Replicated,
 }
 
+/// Which of the uploads before a replacement count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Awaited {
+    All,
+    /// Those of the arrivals and the renamed files.
+    NewNames,
+}
+
 /// The decisions. They do no I/O.
 #[derive(Default)]
 struct Order {
@@ -59,7 +67,7 @@ struct Order {
     arrivals: BTreeSet<String>,
     /// The arrivals that each replacement waits for. `None` until the examination that has found it ends.
     replacements: BTreeMap<String, Option<BTreeSet<String>>>,
-    /// The replacements that are not replicated yet, as they were when they joined. A catalog orders its own.
+    /// The replacements that are not replicated yet, as they were when they joined.
     ages: BTreeMap<String, Age>,
     /// The members that have left since the last examination ended, with the new names of their files.
     departures: BTreeMap<String, Option<String>>,
@@ -151,7 +159,7 @@ impl Order {
         self.followed.retain(|name, _| self.replacements.contains_key(name));
     }
 
-    fn awaited_bytes(&self, name: &str, upload: impl Fn(&str) -> Upload) -> Option<u64> {
+    fn awaited_bytes(&self, name: &str, which: Awaited, upload: impl Fn(&str) -> Upload) -> Option<u64> {
         let bytes = |upload| match upload {
             Upload::Replicated => None,
             Upload::Unsent(bytes) => Some(bytes),
@@ -166,10 +174,12 @@ impl Order {
         let is_first = |arrival: &&String| self.chain(arrival).iter().all(|moved| *moved != name);
         let arrivals =
             awaited.into_iter().flatten().flatten().filter(|it| self.arrivals.contains(*it)).filter(is_first);
-        let arrived = arrivals.chain(self.older_than(name)).map(|name| upload(name));
+        let older = self.older_than(name).filter(|_| which == Awaited::All);
+        let arrived = arrivals.chain(older).map(|name| upload(name));
         let arrived = arrived.filter(|upload| *upload != Upload::Stuck).filter_map(bytes);
         // Those wait for nothing, and the next files of their names are younger.
-        let is_behind_end = self.waiting_age(name).is_some_and(|own| self.ending.values().any(|age| *age < own));
+        let own_age = self.waiting_age(name).filter(|_| which == Awaited::All);
+        let is_behind_end = own_age.is_some_and(|own| self.ending.values().any(|age| *age < own));
         moved.chain(arrived).chain(is_behind_end.then_some(0)).reduce(u64::saturating_add)
     }
 }
@@ -216,8 +226,6 @@ struct State {
     precedences: Vec<Precedence>,
     /// The members that were overwritten in place since the last examination began, which may have missed their archives.
     unexamined: BTreeMap<String, Age>,
-    /// Those whose commits are held back.
-    overwritten: BTreeSet<String>,
 }
 
 impl State {
@@ -293,16 +301,13 @@ impl Rotations {
         let state = &mut *self.0.locked();
         for (name, age) in std::mem::take(&mut state.unexamined) {
             state.join(&name, true);
-            state.order.ages.insert(name.clone(), age);
-            state.overwritten.insert(name);
+            state.order.ages.insert(name, age);
         }
     }
 
-    /// The overwritten members that are not replicated yet. Nothing tells them when their turn has come.
-    pub fn overwritten(&self) -> BTreeSet<String> {
-        let State { order, overwritten, .. } = &mut *self.0.locked();
-        overwritten.retain(|name| order.ages.contains_key(name));
-        overwritten.clone()
+    /// The replacements that are not replicated yet. Nothing tells one that is logged when its turn has come.
+    pub fn unsent_replacements(&self) -> BTreeSet<String> {
+        self.0.locked().order.ages.keys().cloned().collect()
     }
 
     /// Forgets what needs no wait. Every database that has been found must be among the members.
@@ -335,7 +340,12 @@ impl Rotations {
     }
 
     /// The bytes that the uploads before `name` have left to send. `None` once it need not wait.
-    pub fn awaited_bytes<M: Captured>(&self, name: &str, members: impl FnOnce() -> Vec<Arc<M>>) -> Option<u64> {
+    pub fn awaited_bytes<M: Captured>(
+        &self,
+        name: &str,
+        which: Awaited,
+        members: impl FnOnce() -> Vec<Arc<M>>,
+    ) -> Option<u64> {
         // Every replacement polls this, and most wait for no other name.
         let members = LazyCell::new(|| Members::of(members()));
         let State { order, precedences, unexamined, .. } = &mut *self.0.locked();
@@ -346,8 +356,9 @@ impl Rotations {
         let unsent = |it: &mut Precedence| {
             members.0.get(&it.member).map_or(Some(0), |member| member.capture().bytes_until(&mut it.commits))
         };
-        let earlier = precedences.iter_mut().filter(|it| it.replacements.contains(name)).filter_map(unsent);
-        earlier.chain(order.awaited_bytes(name, |name| members.upload(name))).reduce(u64::saturating_add)
+        let precedes = |it: &&mut Precedence| which == Awaited::All && it.replacements.contains(name);
+        let earlier = precedences.iter_mut().filter(precedes).filter_map(unsent);
+        earlier.chain(order.awaited_bytes(name, which, |name| members.upload(name))).reduce(u64::saturating_add)
     }
 }
 

@@ -14,7 +14,7 @@ fn replacement_follows_a_renamed_arrival_but_no_later_or_stuck_one() {
     let mut order = Order::default();
     let mut uploads = BTreeMap::from([("app", Upload::Unsent(0))]);
     order.join("app", true);
-    assert_eq!(order.awaited_bytes("app", |name| uploads[name]), Some(0));
+    assert_eq!(order.awaited_bytes("app", Awaited::All, |name| uploads[name]), Some(0));
     for (changes, awaited) in [
         (&[("partial", Upload::Unsent(1)), ("damaged", Upload::Stuck)][..], Some(1)),
         (&[("partial", Upload::Missing), ("archive", Upload::Unsent(2))], Some(2)),
@@ -27,7 +27,7 @@ fn replacement_follows_a_renamed_arrival_but_no_later_or_stuck_one() {
             }
         }
         order.settle(|name| uploads[name]);
-        assert_eq!(order.awaited_bytes("app", |name| uploads[name]), awaited);
+        assert_eq!(order.awaited_bytes("app", Awaited::All, |name| uploads[name]), awaited);
     }
 }
 
@@ -40,7 +40,7 @@ fn replacement_outlasts_scratch_databases_that_keep_coming_and_going() {
         let upload = |name: &str| if name == "app" || name == scratch { Upload::Unsent(1) } else { Upload::Missing };
         order.join(&scratch, false);
         order.settle(upload);
-        order.awaited_bytes("app", upload)
+        order.awaited_bytes("app", Awaited::All, upload)
     });
     assert_eq!(waits.flatten().count(), 1 + FOLLOWED_DEPARTURES_MAX as usize);
 }
@@ -61,7 +61,7 @@ fn replacement_follows_every_rename_to_a_new_name_and_none_over_a_database() {
         }
         let upload = |name: &str| uploads.get(name).copied().unwrap_or(Upload::Missing);
         order.settle(upload);
-        order.awaited_bytes("app", upload)
+        order.awaited_bytes("app", Awaited::All, upload)
     };
     assert_eq!(step(None, &[("app", true), ("a", false)]), Some(1));
     for (old, new) in [("a", "b"), ("b", "c"), ("c", "d"), ("d", "saved.tmp")] {
@@ -96,7 +96,8 @@ fn replacements_follow_older_ones_and_never_each_other() {
         let mut sent = Vec::new();
         while sent.len() < NAMES.len() {
             let upload = |name: &str| if sent.contains(&name) { Upload::Replicated } else { Upload::Unsent(1) };
-            let is_ready = |name: &&str| !sent.contains(name) && order.awaited_bytes(name, upload).is_none();
+            let is_ready =
+                |name: &&str| !sent.contains(name) && order.awaited_bytes(name, Awaited::All, upload).is_none();
             sent.push(NAMES.into_iter().rfind(is_ready).unwrap_or_else(|| panic!("{:?} {ages}", order.moves)));
         }
         assert!(!order.moves.is_empty() || sent.is_sorted_by_key(|name| order.ages[*name]), "{sent:?}");
@@ -115,8 +116,9 @@ fn replacement_waits_for_an_archive_that_is_saved_again() {
                 .extend(is_replacement.then(|| (name.to_owned(), Age { changed_at: (second, 0), ..Age::default() })));
             order.settle(|_| Upload::Unsent(1));
         };
-        let waits =
-            |order: &Order| ["app", "archive"].map(|name| order.awaited_bytes(name, |_| Upload::Unsent(1)).is_some());
+        let waits = |order: &Order| {
+            ["app", "archive"].map(|name| order.awaited_bytes(name, Awaited::All, |_| Upload::Unsent(1)).is_some())
+        };
         join(&mut order, "archive", !is_new, 1);
         join(&mut order, "app", true, 2);
         let departure = order.leave("archive", None);

@@ -181,7 +181,7 @@ impl Start<'_> {
         before_claims: impl FnOnce(&[&PendingStart]) -> Result<()>,
     ) -> Result<()> {
         let starts_asleep = planned.len() > AWAKE_MAX;
-        let successors = self.find_unsent_successors(&planned);
+        let successors = Self::find_unsent_successors(&planned);
         let is_refused = AtomicBool::new(false);
         let decided = Jobs::new(WORKING_MAX, planned).map(|it| {
             if is_refused.load(Ordering::SeqCst) {
@@ -215,13 +215,10 @@ impl Start<'_> {
         failure.or_else(refusal).map_or(Ok(()), Err)
     }
 
-    /// The files that have taken a database's name in an earlier run, and are not replicated yet. A catalog orders
-    /// their commits by itself.
-    fn find_unsent_successors(&self, planned: &[Planned]) -> BTreeSet<PathBuf> {
+    /// The files that have taken a database's name in an earlier run, and are not replicated yet.
+    fn find_unsent_successors(planned: &[Planned]) -> BTreeSet<PathBuf> {
         let members = planned.iter().map(|it| &it.name).filter(|name| name.is_in_directory());
-        let has_catalog = self.launcher.registry.files.get().is_some();
-        let is_unsent = |file: &&PathBuf| !has_catalog && is_unsent_successor(file);
-        members.map(|name| &name.file).filter(is_unsent).cloned().collect()
+        members.map(|name| &name.file).filter(|file| is_unsent_successor(file)).cloned().collect()
     }
 
     fn decide(
@@ -243,7 +240,7 @@ impl Start<'_> {
         if successors.contains(&name.file) {
             rotations.note_join(&name.relative, true);
             rotations.note_age(&name.relative, Age::of(&name.file));
-            setup.replacement_guard = Some(self.launcher.replacement_guard(name));
+            setup.replacement_guard.clone_from(&setup.overwrite_guard);
         }
         let pending = PendingStart::decide(&name.url, &name.file, options, setup)
             .map_err(|error| self.advise(name, error.into()))?;

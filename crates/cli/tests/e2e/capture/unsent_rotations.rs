@@ -11,6 +11,7 @@ use crate::content::{SHELL, stock_write};
 use crate::fixture::{signal, wait_for};
 use rustix::process::Signal;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
@@ -170,14 +171,14 @@ const ARCHIVINGS: [fn(&Place); 3] = [
 ];
 
 /// The streams have the row 1 in a large database, and 9 in the archive.
-fn with_large_database() -> (Place, Gated) {
+fn with_large_database(arguments: &str) -> (Place, Gated) {
     let place = Place::new(Kind::Server);
     create(&place, ARCHIVE, 9);
     create(&place, LIVE, 1);
     stock_write(&place.path(LIVE), "CREATE TABLE large AS SELECT randomblob(500000)");
     // In a run of its own, because the link holds each connection that has sent as much.
-    place.run("protect URL data/ -- true").ok();
-    let gated = place.gated("URL data/");
+    place.run(&format!("protect {arguments} -- true")).ok();
+    let gated = place.gated(arguments);
     confirm(&gated);
     (place, gated)
 }
@@ -190,18 +191,17 @@ fn archive_and_create(place: &Place, gated: &mut Gated, archive: fn(&Place)) {
     gated.capture.wait_for("app.db to");
 }
 
-/// Regression: the new database replaced the old rows while the archive was still on its way.
-#[test]
-#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn new_database_is_replicated_after_a_copy_of_the_old_one() {
+/// `replace` puts the rows of the database into the archive, and a database with the row 7 in its place. It returns once the
+/// run has noticed that.
+fn assert_existing_archive_comes_first(arguments: &str, replace: fn(&Place, &mut Gated, fn(&Place))) {
     for (number, archive) in ARCHIVINGS.into_iter().enumerate() {
         for restarts in [false, true] {
-            let (place, mut gated) = with_large_database();
+            let (place, mut gated) = with_large_database(arguments);
             place.link.holds_uploads.store(true, SeqCst);
-            archive_and_create(&place, &mut gated, archive);
+            replace(&place, &mut gated, archive);
             if restarts {
                 drop(gated);
-                gated = place.gated("URL data/");
+                gated = place.gated(arguments);
             }
             let client = respond(&gated);
             // Long enough for an upload that does not wait.
@@ -214,12 +214,26 @@ fn new_database_is_replicated_after_a_copy_of_the_old_one() {
     }
 }
 
+/// Regression: the new database replaced the old rows while the archive was still on its way.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_is_replicated_after_a_copy_of_the_old_one() {
+    assert_existing_archive_comes_first("URL data/", archive_and_create);
+}
+
+/// Regression: a cut released the commits of both at once.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn new_database_is_replicated_after_a_copy_of_the_old_one_with_files() {
+    assert_existing_archive_comes_first("URL data/ --files", archive_and_create);
+}
+
 /// Regression: the copy was set aside and the new database kept, so that no name had the confirmed row 1.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn new_database_is_set_aside_together_with_a_copy_of_the_old_one() {
     for archive in ARCHIVINGS {
-        let (mut place, mut gated) = with_large_database();
+        let (mut place, mut gated) = with_large_database("URL data/");
         place.set_down(true);
         archive_and_create(&place, &mut gated, archive);
         drop(gated);
@@ -257,16 +271,17 @@ fn file_that_is_rotated_back_to_its_name_after_a_restart_in_the_outage_is_sent()
 }
 
 /// `overwrite` empties the database after its rows were copied to an archive, whose uploads are refused.
-fn assert_archive_comes_first(overwrite: impl FnOnce(&Place)) {
+fn assert_archive_comes_first(arguments: &str, overwrite: impl FnOnce(&Place)) {
     let place = Place::new(Kind::S3);
     for (file, row) in [(LIVE, 1), ("empty.db", 7)] {
         create(&place, file, row);
     }
     stock_write(&place.path(LIVE), &insert(2));
-    let mut gated = place.gated("URL data/");
+    let mut gated = place.gated(arguments);
     confirm(&gated);
     place.control_bucket(serde_json::json!({ "denied_part": "archive.db" }));
-    fs::copy(place.path(LIVE), place.path(ARCHIVE)).expect("it can be copied");
+    // With `--files`, a copy that SQLite has not written is a plain file.
+    stock_write(&place.path(LIVE), &format!("VACUUM INTO '{}'", place.path(ARCHIVE).display()));
     gated.capture.wait_for("lack a permission");
     unseen(&gated, || overwrite(&place));
     let client = respond(&gated);
@@ -282,45 +297,46 @@ fn assert_archive_comes_first(overwrite: impl FnOnce(&Place)) {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn replacement_waits_for_an_archive_that_the_bucket_refuses() {
-    assert_archive_comes_first(|place| rename(place, "empty.db", LIVE));
+    for arguments in ["URL data/", "URL data/ --files"] {
+        assert_archive_comes_first(arguments, |place| rename(place, "empty.db", LIVE));
+    }
 }
 
 /// Regression: its capture went on, and so took no turn.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_that_is_overwritten_in_place_waits_for_its_archive() {
-    assert_archive_comes_first(|place| {
-        fs::copy(place.path("empty.db"), place.path(LIVE)).expect("it can be copied");
-    });
+    for arguments in ["URL data/", "URL data/ --files"] {
+        assert_archive_comes_first(arguments, |place| {
+            fs::copy(place.path("empty.db"), place.path(LIVE)).expect("it can be copied");
+        });
+    }
+}
+
+/// Returns once the overwrite is logged.
+fn archive_and_overwrite(place: &Place, gated: &mut Gated, archive: fn(&Place)) {
+    let inode = || place.path(ARCHIVE).metadata().expect("it exists").ino();
+    let old_inode = inode();
+    create(place, "empty.db", 7);
+    archive(place);
+    // A start sets aside an archive that was renamed into place unseen.
+    if inode() != old_inode {
+        gated.capture.wait_for("archive.db to");
+    }
+    unseen(gated, || fs::copy(place.path("empty.db"), place.path(LIVE))).expect("it can be copied");
+    gated.capture.wait_for("app.db: it replaces");
 }
 
 /// Regression: it waited only for new databases, and after a restart for none.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn database_that_is_overwritten_in_place_waits_for_an_archive_that_exists() {
-    for (number, archive) in ARCHIVINGS.into_iter().enumerate() {
-        for restarts in [false, true] {
-            let (place, mut gated) = with_large_database();
-            create(&place, "empty.db", 7);
-            place.link.holds_uploads.store(true, SeqCst);
-            archive(&place);
-            // A start sets aside an archive that was renamed into place unseen.
-            if number == 1 {
-                gated.capture.wait_for("archive.db to");
-            }
-            unseen(&gated, || _ = fs::copy(place.path("empty.db"), place.path(LIVE)).unwrap());
-            gated.capture.wait_for("app.db: it replaces");
-            if restarts {
-                drop(gated);
-                gated = place.gated("URL data/");
-            }
-            let client = respond(&gated);
-            // Long enough for an upload that does not wait.
-            std::thread::sleep(Duration::from_secs(1));
-            assert_eq!(place.restored("URL/app.db"), "1", "{number} {restarts}");
-            place.link.holds_uploads.store(false, SeqCst);
-            assert_eq!(line(&client), Ok("saved\n".to_owned()));
-            assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
-        }
-    }
+    assert_existing_archive_comes_first("URL data/", archive_and_overwrite);
+}
+
+/// Regression: only its files could hold a commit back.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_that_is_overwritten_in_place_waits_for_an_archive_that_exists_with_files() {
+    assert_existing_archive_comes_first("URL data/ --files", archive_and_overwrite);
 }

@@ -42,7 +42,7 @@ pub struct Setup {
     pub claim_guard: Option<Arc<dyn ClaimGuard>>,
     /// Is asked before the file replaces the database that had its name.
     pub replacement_guard: Option<Arc<dyn ReplacementGuard>>,
-    /// Is asked before another database that was written over the file is sent.
+    /// Is asked before a replacement is sent, as another database that was written over the file.
     pub overwrite_guard: Option<Arc<dyn ReplacementGuard>>,
     /// Present if the directory's other files are protected too.
     pub file_guard: Option<Arc<dyn FileGuard>>,

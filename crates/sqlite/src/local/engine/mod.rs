@@ -9,6 +9,7 @@
 pub(crate) mod apply;
 mod attach;
 mod backlog;
+mod ceilings;
 pub(crate) mod checked;
 mod checkpoint;
 mod commit;
@@ -40,6 +41,7 @@ pub(crate) mod wal;
 pub use crate::formats::layout::Layout;
 pub use crate::formats::types::*;
 #[doc(hidden)]
+pub(crate) use ceilings::Ceiling;
 pub use delta::decode as decode_delta;
 pub use error::OpenError;
 pub(crate) use error::about_mirror;
@@ -48,7 +50,6 @@ pub use inspect::Inspection;
 pub use inspect::{StatusRead, has_foreign_write, inspect, read_status};
 pub use integrity::decode_checksum_cache;
 pub use role::Role;
-pub(crate) use state::Ceiling;
 pub use state::{Drain, Engine, OpenOptions};
 pub(crate) use status::wall;
 
@@ -158,7 +159,7 @@ impl Engine {
             scheduled: AtomicBool::new(false),
             copy_id_suffix: Default::default(),
             before_claim: Default::default(),
-            ceiling: Default::default(),
+            ceilings: Default::default(),
             spent_segment_bytes: Default::default(),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),

@@ -87,14 +87,15 @@ impl Engine {
 
     /// The last commit that may be sent. It never falls.
     pub(crate) fn sendable_lsn(&self) -> u64 {
-        use std::sync::atomic::Ordering::SeqCst;
-        let Some(ceiling) = self.ceiling.get() else { return u64::MAX };
-        // Read first: a commit that is logged after the question may name a file that the answer did not cover.
+        let sendable = self.ceilings.all().map(|ceiling| ceiling.sendable(self.log.confirmed().lsn));
+        sendable.min().unwrap_or(u64::MAX)
+    }
+
+    /// Like [`Self::is_held_back`], for files alone. Another database may ask this while it decides on its own turn.
+    pub(crate) fn awaits_files(&self) -> bool {
         let logged = self.log.confirmed().lsn;
-        if ceiling.commit.load(SeqCst) < logged && (ceiling.is_open)() {
-            ceiling.commit.fetch_max(logged, SeqCst);
-        }
-        ceiling.commit.load(SeqCst)
+        let sendable = self.ceilings.files.get().map_or(u64::MAX, |ceiling| ceiling.sendable(logged));
+        sendable < logged && sendable <= self.meta().acknowledged_lsn
     }
 
     /// A hint that [`Self::save_in_flight`] will follow soon.

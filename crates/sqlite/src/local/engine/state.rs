@@ -20,14 +20,6 @@ use std::time::Duration;
 
 type BeforeClaim = Box<dyn Fn(&Engine) -> Result<(), String> + Send + Sync>;
 
-/// Limits how much of the log is sent.
-pub(crate) struct Ceiling {
-    /// The last commit that may be sent.
-    pub commit: std::sync::atomic::AtomicU64,
-    /// Whether all commits that were logged before the call may be.
-    pub is_open: Box<dyn Fn() -> bool + Send + Sync>,
-}
-
 /// How a database is opened.
 #[derive(Debug, Clone)]
 pub struct OpenOptions {
@@ -88,7 +80,7 @@ pub struct Engine {
     pub(crate) copy_id_suffix: std::sync::OnceLock<&'static str>,
     /// Runs before the replicator sends a claim. After an error, the claim is tried again later.
     pub(crate) before_claim: std::sync::OnceLock<BeforeClaim>,
-    pub(crate) ceiling: std::sync::OnceLock<Ceiling>,
+    pub(crate) ceilings: super::ceilings::Ceilings,
     /// See [`Engine::end_spent_segments_from`].
     pub(super) spent_segment_bytes: std::sync::OnceLock<u64>,
     /// The time that commits carry if there is no timer.

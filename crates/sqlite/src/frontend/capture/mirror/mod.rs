@@ -13,7 +13,7 @@ use super::advice;
 use super::context::{CaptureError, Context, Result};
 use super::faults::is_missing_or_mixed;
 use super::health::{Ages, Condition};
-use super::setup::Setup;
+use super::setup::{ReplacementGuard, Setup};
 use super::source::{Source, Span};
 use crate::formats::btree::Uses;
 use crate::formats::meta::Meta;
@@ -190,6 +190,11 @@ impl Mirror {
         }
     }
 
+    /// Sends a commit after this one only while the guard awaits nothing. A mirror keeps its first guard.
+    pub fn send_in_turn(&self, guard: Arc<dyn ReplacementGuard>, commit: u64) {
+        self.engine.ceilings.turn.get_or_init(|| Ceiling::at(commit, move || guard.awaited_bytes().is_none()));
+    }
+
     fn replicate(context: &Context, engine: Arc<Engine>) -> Result<Self> {
         let history = Mutex::new(History::open(context).inspect_err(|_| engine.close())?);
         super::Retention::apply(context, engine.progress().acknowledged_lsn > 0)?;
@@ -197,8 +202,8 @@ impl Mirror {
         let guarded = context.clone();
         engine.before_claim.get_or_init(|| Box::new(move |engine| before_claim(&guarded, engine)));
         if let Some(guard) = context.file_guard().cloned() {
-            let commit = engine.meta().acknowledged_lsn.into();
-            engine.ceiling.get_or_init(|| Ceiling { commit, is_open: Box::new(move || guard.is_settled()) });
+            let commit = engine.meta().acknowledged_lsn;
+            engine.ceilings.files.get_or_init(|| Ceiling::at(commit, move || guard.is_settled()));
         }
         engine.keep_recent_pages(RECENT_BYTES);
         engine.end_spent_segments_from(IDLE_LOG_BYTES_MAX);

@@ -74,10 +74,8 @@ impl Mirror {
         }
         self.sync_history()?;
         self.checkpoint()?;
-        // The end of its capture has lifted the ceiling, which must hold the next database's commits again.
-        if let Some(ceiling) = self.engine.ceiling.get() {
-            ceiling.commit.store(self.engine.last_lsn(), SeqCst);
-        }
+        // The end of its capture has lifted the ceilings, which must hold the next database's commits again.
+        self.engine.ceilings.lower(self.engine.last_lsn());
         self.keep(0);
         Ok(())
     }

@@ -3,7 +3,6 @@
 use super::handle::Capture;
 use crate::frontend::capture::mirror::Mirror;
 use crate::sys::guard::lock;
-use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 /// A worker that does nothing for this long has paused, and will not log a ticket soon.
@@ -56,18 +55,26 @@ impl Capture {
         Some(self.shared.mirror.get()?.engine.first_unsent_time()?.0)
     }
 
-    /// Sends the commits that its guard no longer holds back.
+    /// Sends the commits that its guards no longer hold back.
     pub fn send_if_due(&self) {
-        self.release(0);
+        let Some(Mirror { engine, replication, .. }) = self.shared.mirror.get() else { return };
+        if engine.ceilings.all().next().is_some() && engine.pending_bytes() > 0 {
+            replication.push();
+        }
     }
 
     /// Sends the commits up to this one, although later files may not be stored.
     pub fn release(&self, commit: u64) {
-        let Some(Mirror { engine, replication, .. }) = self.shared.mirror.get() else { return };
-        let Some(ceiling) = engine.ceiling.get() else { return };
-        ceiling.commit.fetch_max(commit, SeqCst);
-        if engine.pending_bytes() > 0 {
-            replication.push();
+        if let Some(ceiling) = self.shared.mirror.get().and_then(|mirror| mirror.engine.ceilings.files.get()) {
+            ceiling.raise(commit);
         }
+        self.send_if_due();
+    }
+
+    /// Sends every commit, whatever it waits for.
+    pub(super) fn release_all(&self) {
+        let ceilings = self.shared.mirror.get().into_iter().flat_map(|mirror| mirror.engine.ceilings.all());
+        ceilings.for_each(|ceiling| ceiling.raise(u64::MAX));
+        self.send_if_due();
     }
 }

@@ -114,8 +114,8 @@ impl Capture {
             self.await_stream(mirror.engine.last_lsn());
             mirror.require_running()?;
             // A replacement follows other uploads, so their progress is its own.
-            let guard = self.context.replacement_guard().or(self.context.overwrite_guard());
-            let guard = guard.filter(|_| mirror.engine.ceiling.get().is_some());
+            let guard = self.context.overwrite_guard().or(self.context.replacement_guard());
+            let guard = guard.filter(|_| mirror.engine.ceilings.turn.get().is_some());
             let now_awaited = guard.and_then(|guard| guard.awaited_bytes());
             if std::mem::replace(&mut awaited_bytes, now_awaited) != now_awaited {
                 progressed_at = Instant::now();

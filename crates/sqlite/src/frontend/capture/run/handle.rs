@@ -428,7 +428,12 @@ impl Capture {
                 .notice(format!("the gate holds responses until the latest commits are captured{hint}"));
         };
         if mirror.engine.is_held_back() {
-            return self.context.notice("the gate holds responses until the files that precede its commits are stored");
+            let awaited = if mirror.engine.awaits_files() {
+                "the files that precede its commits"
+            } else {
+                "the databases that may have the rows which it replaces"
+            };
+            return self.context.notice(format!("the gate holds responses until {awaited} are stored"));
         }
         let is_first = mirror.engine.progress().acknowledged_lsn == 0;
         self.context.notice(format!(
@@ -453,7 +458,7 @@ impl Capture {
 
     /// Whether its commits wait for files that this run will not store.
     pub(super) fn is_held_for_good(&self, mirror: &Mirror) -> bool {
-        self.context.file_guard().is_some_and(|guard| guard.has_ended()) && mirror.engine.is_held_back()
+        self.context.file_guard().is_some_and(|guard| guard.has_ended()) && mirror.engine.awaits_files()
     }
 
     pub(super) fn progress(&self, queue: &Queue) -> Progress {

@@ -59,7 +59,7 @@ impl Capture {
         }
         self.record_successor();
         // No later cut has this database, and its rows must reach their stream's history.
-        self.release(u64::MAX);
+        self.release_all();
         self.begin_finish();
         self.note_predecessor(end);
     }
@@ -82,7 +82,7 @@ impl Capture {
         self.record_successor();
         self.note_predecessor(end);
         // It may also have opened its mirror only now.
-        self.release(u64::MAX);
+        self.release_all();
         if self.departure().is_some_and(|departure| departure.may_be_rename()) {
             self.await_claim(is_closing);
         }

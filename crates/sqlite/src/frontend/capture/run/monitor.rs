@@ -156,10 +156,10 @@ impl Monitor {
             // The round trip stops a mirror that was fenced while it was idle.
             drop(mirror.replication.sync_point());
         }
-        // The files that these commits wait for report their own trouble.
-        let awaits_files = seen.trouble.is_empty() && mirror.engine.is_held_back();
+        // The files or databases that these commits wait for report their own trouble.
+        let is_held_back = seen.trouble.is_empty() && mirror.engine.is_held_back();
         let own = Observation {
-            pending_commits: if awaits_files { 0 } else { seen.pending_commits },
+            pending_commits: if is_held_back { 0 } else { seen.pending_commits },
             stop: None,
             trouble: seen.trouble.clone(),
             ..seen
@@ -174,7 +174,7 @@ impl Monitor {
     fn find_silence(&mut self, mirror: &Mirror, seen: &Observation) -> Option<Condition> {
         self.waiting = match self.waiting {
             _ if seen.pending_commits == 0 => None,
-            // The commits wait for files, which have their own verdict.
+            // What the commits wait for has its own verdict.
             _ if mirror.engine.is_held_back() => None,
             Some((_, position)) if position == seen.acknowledged => self.waiting,
             _ => Some((Instant::now(), seen.acknowledged)),

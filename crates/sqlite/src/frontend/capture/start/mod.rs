@@ -26,8 +26,8 @@ use super::mirror::{self, Mirror};
 use super::recovery;
 use super::source::Source;
 use crate::formats::meta::Meta;
+use crate::local::engine::StopCode;
 use crate::local::engine::open::{open_meta, remove_if_exists};
-use crate::local::engine::{Ceiling, StopCode};
 use crate::local::outbox::detect::may_have_outbox;
 use crate::remote::handover;
 use crate::remote::replicator::StreamError;
@@ -361,8 +361,7 @@ impl Start<'_> {
         let mirror = Mirror::open(context)?;
         // The rows that the file replaces may be in no other stream yet, and the claim would send an earlier start's commit.
         if let Some(guard) = context.replacement_guard().cloned() {
-            let is_open = Box::new(move || guard.awaited_bytes().is_none());
-            mirror.engine.ceiling.get_or_init(|| Ceiling { commit: meta.acknowledged_lsn.into(), is_open });
+            mirror.send_in_turn(guard, meta.acknowledged_lsn);
         }
         let is_reachable = stream != Stream::Unreadable;
         let is_claimed = std::thread::scope(|scope| {

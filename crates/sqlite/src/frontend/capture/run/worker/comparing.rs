@@ -10,7 +10,6 @@ use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
 use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::source::{Ending, Source, Stray};
-use crate::local::engine::Ceiling;
 use crate::sys::guard::lock;
 use highwater_client::code::{Code, Coded as _};
 use std::sync::Arc;
@@ -118,8 +117,7 @@ impl Worker {
         // Without this record, a start after a crash would send it like any other commit.
         drop(State::update(&self.context, |state| state.replacement = Some(last_lsn + 1)));
         if guard.note_overwrite() {
-            let is_open = Box::new(move || guard.awaited_bytes().is_none());
-            mirror.engine.ceiling.get_or_init(|| Ceiling { commit: last_lsn.into(), is_open });
+            mirror.send_in_turn(guard, last_lsn);
         }
         let logged = log();
         let last_lsn = mirror.engine.last_lsn();

@@ -124,6 +124,10 @@ impl Worker {
         succession::await_turn(&self.context, || self.shared.end.get().is_some() || is_gone())?;
         let mirror = spare.into_mirror();
         self.own_mirror = OwnMirror::Opened(mirror.engine.binding().lineage);
+        // With files, that wait has covered only a part of what precedes it.
+        if let Some(guard) = self.context.overwrite_guard().filter(|_| self.context.file_guard().is_some()) {
+            mirror.send_in_turn(guard.clone(), mirror.engine.last_lsn());
+        }
         succession::replace(&self.context, &mirror, &image).map(|()| mirror)
     }
 

@@ -193,10 +193,6 @@ impl Captures {
             None if precedes_examination => {}
             None => self.registry.rotations.settle(|| self.list()),
         }
-        let unsent = self.registry.rotations.unsent_replacements();
-        if !unsent.is_empty() {
-            self.list().iter().filter(|it| unsent.contains(&it.name.relative)).for_each(|it| it.capture.send_if_due());
-        }
         let gap = driver.tree.as_ref().and_then(|tree| tree.gaps().next());
         *self.view.locked() = View {
             asleep: driver.machine.count_asleep(),

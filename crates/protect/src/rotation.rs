@@ -305,11 +305,6 @@ impl Rotations {
         }
     }
 
-    /// The replacements that are not replicated yet. Nothing tells one that is logged when its turn has come.
-    pub fn unsent_replacements(&self) -> BTreeSet<String> {
-        self.0.locked().order.ages.keys().cloned().collect()
-    }
-
     /// Forgets what needs no wait. Every database that has been found must be among the members.
     pub fn settle<M: Captured>(&self, members: impl FnOnce() -> Vec<Arc<M>>) {
         let state = &mut *self.0.locked();

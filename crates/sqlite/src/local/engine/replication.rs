@@ -98,6 +98,14 @@ impl Engine {
         sendable < logged && sendable <= self.meta().acknowledged_lsn
     }
 
+    /// Whether a commit waits for other databases.
+    pub(crate) fn awaits_turn(&self) -> bool {
+        self.ceilings.turn.get().is_some_and(|ceiling| {
+            let logged = self.log.confirmed().lsn;
+            ceiling.sendable(logged) < logged
+        })
+    }
+
     /// A hint that [`Self::save_in_flight`] will follow soon.
     pub(crate) fn start_log_writeback(&self) {
         self.log.start_writeback();

@@ -36,6 +36,8 @@ const LOCAL_RETRY_MS: u64 = 1_000;
 const POLL_MS: u64 = 500;
 /// How often a process with work retries the replicator lock while another process holds it.
 const LOCK_RETRY_MS: u64 = 25;
+/// How often a replacement asks for its turn, which nothing announces.
+const TURN_POLL_MS: u64 = 10;
 /// Delay after a commit, so that the append can serve as the round trip of a `synced()` that follows it.
 const LINGER_MS: u64 = 2;
 /// Time between appends while no caller waits. Each costs a sync here and one on the server, which compete with commits.
@@ -95,6 +97,8 @@ struct DriverState {
     requested: u64,
     /// A caller requested a claim, whether or not commits are pending.
     claim_requested: bool,
+    /// A commit was waiting for its turn at the last look.
+    awaits_turn: bool,
     /// `Word::ReplicationSteps` as the machine knows it.
     steps: Option<u64>,
     /// [`Driver::success_marker`] when the lock was released.
@@ -186,6 +190,7 @@ impl Driver {
             limit: Limit::default(),
             requested: 0,
             claim_requested: false,
+            awaits_turn: false,
             steps: None,
             success_marker: Default::default(),
             pending_since: None,
@@ -343,13 +348,16 @@ impl Driver {
             shared.raise(Word::SyncResolved, requested);
             shared.notify();
         }
+        if std::mem::replace(&mut core.awaits_turn, self.engine.awaits_turn()) && !core.awaits_turn {
+            self.urgent.store(true, SeqCst);
+        }
         let awaited = requested > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
         if !self.may_send() || (!awaited && self.engine.pending_bytes() == 0) || self.is_held_back() {
             core.pending_since = None;
             if core.sent_at.take_if(|at| *at + CONNECTION_IDLE_MS <= now).is_some() {
                 core.performer.stream.client().rest();
             }
-            return u64::MAX;
+            return if core.awaits_turn { now + TURN_POLL_MS } else { u64::MAX };
         }
         self.scheduled.store(true, SeqCst);
         let pending_since = *core.pending_since.get_or_insert(now);
@@ -358,7 +366,7 @@ impl Driver {
         core.machine.deadline().unwrap_or(if self.is_eager() { now } else { paced })
     }
 
-    /// Whether the stream has all that may be sent, and nothing asks for a claim. Raising the ceiling wakes this task.
+    /// Whether the stream has all that may be sent, and nothing asks for a claim. A cut wakes this task.
     fn is_held_back(&self) -> bool {
         !self.urgent.load(SeqCst) && self.engine.is_held_back()
     }

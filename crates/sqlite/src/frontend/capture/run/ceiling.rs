@@ -2,6 +2,7 @@
 
 use super::handle::Capture;
 use crate::frontend::capture::mirror::Mirror;
+use crate::local::engine::Ceiling;
 use crate::sys::guard::lock;
 use std::time::{Duration, Instant};
 
@@ -55,26 +56,22 @@ impl Capture {
         Some(self.shared.mirror.get()?.engine.first_unsent_time()?.0)
     }
 
-    /// Sends the commits that its guards no longer hold back.
-    pub fn send_if_due(&self) {
-        let Some(Mirror { engine, replication, .. }) = self.shared.mirror.get() else { return };
-        if engine.ceilings.all().next().is_some() && engine.pending_bytes() > 0 {
-            replication.push();
-        }
-    }
-
     /// Sends the commits up to this one, although later files may not be stored.
     pub fn release(&self, commit: u64) {
-        if let Some(ceiling) = self.shared.mirror.get().and_then(|mirror| mirror.engine.ceilings.files.get()) {
-            ceiling.raise(commit);
-        }
-        self.send_if_due();
+        let Some(mirror) = self.shared.mirror.get() else { return };
+        mirror.engine.ceilings.files.get().into_iter().for_each(|ceiling| raise(mirror, ceiling, commit));
     }
 
     /// Sends every commit, whatever it waits for.
     pub(super) fn release_all(&self) {
-        let ceilings = self.shared.mirror.get().into_iter().flat_map(|mirror| mirror.engine.ceilings.all());
-        ceilings.for_each(|ceiling| ceiling.raise(u64::MAX));
-        self.send_if_due();
+        let Some(mirror) = self.shared.mirror.get() else { return };
+        mirror.engine.ceilings.all().for_each(|ceiling| raise(mirror, ceiling, u64::MAX));
+    }
+}
+
+fn raise(mirror: &Mirror, ceiling: &Ceiling, commit: u64) {
+    ceiling.raise(commit);
+    if mirror.engine.pending_bytes() > 0 {
+        mirror.replication.push();
     }
 }

@@ -119,7 +119,6 @@ impl Capture {
             let now_awaited = guard.and_then(|guard| guard.awaited_bytes());
             if std::mem::replace(&mut awaited_bytes, now_awaited) != now_awaited {
                 progressed_at = Instant::now();
-                self.send_if_due();
             }
             if mirror.engine.pending_bytes() < pending {
                 pending = mirror.engine.pending_bytes();

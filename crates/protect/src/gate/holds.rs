@@ -6,7 +6,7 @@
 
 use super::bypass::Bypass;
 use super::warning::Warning;
-use crate::captures::Captures;
+use crate::captures::{Captures, View};
 use crate::metrics::Waits;
 use std::io::{self, ErrorKind};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -28,6 +28,7 @@ type Held = oneshot::Sender<()>;
 
 pub(super) struct Holds {
     arrivals: mpsc::UnboundedSender<Held>,
+    captures: Arc<Captures>,
     waits: Arc<Waits>,
     bypass: Option<Arc<Bypass>>,
     reset_warning: Warning,
@@ -38,8 +39,8 @@ impl Holds {
     pub fn start(captures: Arc<Captures>, waits: Arc<Waits>, timeout: Duration, max_wait: Option<Duration>) -> Self {
         let bypass = max_wait.map(|limit| Bypass::new(limit, captures.clone(), waits.clone(), timeout));
         let (arrivals, arrived) = mpsc::unbounded_channel();
-        tokio::spawn(run_rounds(arrived, captures, timeout));
-        Self { arrivals, waits, bypass, reset_warning: Warning::default() }
+        tokio::spawn(run_rounds(arrived, captures.clone(), timeout));
+        Self { arrivals, captures, waits, bypass, reset_warning: Warning::default() }
     }
 
     /// Waits until every commit that precedes this call is replicated, or `--gate-max-wait` lets the response pass.
@@ -59,8 +60,12 @@ impl Holds {
             return Ok(());
         }
         wait.is_reset = true;
-        self.reset_warning
-            .print("resets connections, because commits are not being replicated; see docs/databases/outage.md");
+        let View { has_ended, failure, .. } = self.captures.view();
+        self.reset_warning.print(if has_ended && failure.is_none() {
+            "resets connections, because the run is ending"
+        } else {
+            "resets connections, because commits are not being replicated; see docs/databases/outage.md"
+        });
         Err(ErrorKind::TimedOut.into())
     }
 }

@@ -340,3 +340,20 @@ fn database_that_is_overwritten_in_place_waits_for_an_archive_that_exists() {
 fn database_that_is_overwritten_in_place_waits_for_an_archive_that_exists_with_files() {
     assert_existing_archive_comes_first("URL data/ --files", archive_and_overwrite);
 }
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn stop_sends_an_overwritten_database_after_its_archive() {
+    for arguments in ["URL data/", "URL data/ --files"] {
+        let (place, mut gated) = with_large_database(arguments);
+        place.link.holds_uploads.store(true, SeqCst);
+        archive_and_overwrite(&place, &mut gated, ARCHIVINGS[0]);
+        signal(&gated.capture.process, Signal::TERM);
+        // Long enough for an upload that does not wait.
+        std::thread::sleep(Duration::from_secs(1));
+        assert_eq!(place.restored("URL/app.db"), "1", "{arguments}");
+        place.link.holds_uploads.store(false, SeqCst);
+        gated.capture.ends(0, "are stored");
+        assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
+    }
+}

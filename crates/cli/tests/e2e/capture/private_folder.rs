@@ -5,7 +5,7 @@ use super::directories::confirm;
 use super::gate::Gated;
 use super::place::{Kind, Place};
 use super::programs::create;
-use super::site::{Running, insert};
+use super::site::{ROWS, Running, insert};
 use crate::content::stock_write;
 use crate::fixture::{ProcessOutput, program, text, wait_for};
 use std::fs;
@@ -364,4 +364,28 @@ fn start_says_what_to_remove_after_the_stream_of_a_tenant_was_deleted() {
         fs::rename(place.path("data").join(name), place.path(name)).unwrap();
     }
     place.run("protect URL data/ -- true").fails(0, &["continued 1 database"]);
+}
+
+/// Regression: its mirror stayed too, so that the status called the deleted database "not captured".
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deleted_tenant_leaves_only_the_files_that_were_set_aside() {
+    let place = Place::new(Kind::Folder);
+    for name in ["data/app.db", "data/tenant.db"] {
+        create(&place, name, 1);
+    }
+    place.run("protect URL data/ -- true").ok();
+    create(&place, "other.db", 2);
+    fs::rename(place.path("other.db"), place.path("data/tenant.db")).unwrap();
+    let gated = place.gated("URL data/");
+    let set_aside = || fs::read_dir(place.path("data/tenant.db-capture/mirror-highwater/lost")).unwrap().count();
+    assert_eq!(set_aside(), 1);
+    fs::remove_file(place.path("data/tenant.db")).unwrap();
+    confirm(&gated);
+    wait_for("the mirror's removal", || (!place.path("data/tenant.db-capture/mirror").exists()).then_some(()));
+    place.run("db status data/ --check").ok();
+    assert_eq!(set_aside(), 1);
+    gated.capture.stop();
+    assert_eq!(place.sql("URL data/", "data/tenant.db", ROWS).ok(), "1\n");
+    assert_eq!(set_aside(), 1);
 }

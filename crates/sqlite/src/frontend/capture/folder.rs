@@ -5,13 +5,14 @@ use super::entries::is_captures_name;
 use super::platform::os::if_found;
 use crate::formats::first_page::{HEADER_BYTES, can_begin_database};
 use highwater_disk::OpenMode;
+use std::fs::{self, DirEntry};
+use std::io;
 use std::path::Path;
-use std::{fs, io};
 
 /// What a start needs to know of a file that has replaced a database.
 const SUCCESSORS_FILES: [&str; 3] = ["state.json", "lock", "directory.json"];
 
-/// Removes capture's entries, and the directory if it has no others.
+/// Removes capture's entries, and the directory if it has no others. Files that were set aside stay.
 pub(super) fn remove(context: &Context) -> io::Result<()> {
     remove_except(context, &[])
 }
@@ -29,10 +30,26 @@ fn remove_except(context: &Context, kept: &[&str]) -> io::Result<()> {
     if_found(fs::remove_file(&context.mirror.meta))?;
     // At once, because without that it passes for the damaged copy of a database that no stream has.
     drop(fs::remove_file(&context.mirror.database));
-    for entry in fs::read_dir(&context.folder)? {
-        let entry = entry?;
+    let lost = context.mirror.lost();
+    let has_lost = lost.exists();
+    if has_lost {
+        remove_entries(&context.mirror.folder, |entry| entry.path() != lost)?;
+    }
+    remove_entries(&context.folder, |entry| {
         let name = entry.file_name();
-        if !is_captures_name(&name) || kept.iter().any(|kept| name == *kept) {
+        let is_kept = kept.iter().any(|kept| name == *kept) || (has_lost && entry.path() == context.mirror.folder);
+        is_captures_name(&name) && !is_kept
+    })?;
+    match fs::remove_dir(&context.folder) {
+        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
+        removed => removed,
+    }
+}
+
+fn remove_entries(folder: &Path, is_removed: impl Fn(&DirEntry) -> bool) -> io::Result<()> {
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if !is_removed(&entry) {
             continue;
         }
         if entry.file_type()?.is_dir() {
@@ -41,10 +58,7 @@ fn remove_except(context: &Context, kept: &[&str]) -> io::Result<()> {
             fs::remove_file(entry.path())?;
         }
     }
-    match fs::remove_dir(&context.folder) {
-        Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => Ok(()),
-        removed => removed,
-    }
+    Ok(())
 }
 
 /// Whether the name holds a file that is not plainly something other than a database.
@@ -58,7 +72,7 @@ fn may_have_successor(context: &Context) -> bool {
 pub struct UnusedFolder(pub(super) Context);
 
 impl UnusedFolder {
-    /// Removes it, unless another capture uses it by now, or it has files that were set aside.
+    /// Removes it, unless another capture uses it by now. Files that were set aside stay.
     pub fn remove(self) {
         let Self(context) = self;
         // The record tells a start that the program has put the file there. Otherwise it would take a database for a
@@ -68,16 +82,20 @@ impl UnusedFolder {
         remove_unless_needed(&context, kept);
     }
 
-    /// Removes the one beside `file` whole, with the same exceptions. Its stream must have all its commits.
+    /// Removes the one beside `file` whole, unless it is in use or has such files. Its stream must have all its commits.
     pub fn remove_beside(file: &Path) {
-        remove_unless_needed(&Context::new(file, Options::default()), &[]);
+        let context = Context::new(file, Options::default());
+        // The mirror may have unsent commits of a file that a start has just set aside.
+        if !context.mirror.lost().exists() {
+            remove_unless_needed(&context, &[]);
+        }
     }
 }
 
 fn remove_unless_needed(context: &Context, kept: &[&str]) {
     // A folder that was moved away and linked lets the database's next capture continue its stream.
     let is_linked = context.folder.parent().is_some_and(|it| it.canonicalize().is_ok_and(|real| real != it));
-    if !context.mirror.lost().exists() && !context.is_running() && !is_linked {
+    if !context.is_running() && !is_linked {
         // The application may have removed it already.
         drop(remove_except(context, kept));
     }

@@ -357,3 +357,32 @@ fn stop_sends_an_overwritten_database_after_its_archive() {
         assert_eq!([place.restored("URL/archive.db"), place.restored("URL/app.db")], ["1", "7"]);
     }
 }
+
+/// Regression: a copy whose change counter was not lower passed for a commit without a journal, and took no turn.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn database_in_rollback_mode_that_is_overwritten_by_a_busier_one_waits_for_its_archive() {
+    for mode in ["DELETE", "TRUNCATE", "PERSIST"] {
+        let place = Place::new(Kind::S3);
+        let write =
+            |file: &str, sql: &str| stock_write(&place.path(file), &format!("PRAGMA journal_mode = {mode}; {sql}"));
+        for (file, row) in [(LIVE, 1), ("template.db", 7)] {
+            create(&place, file, row);
+        }
+        write("template.db", "UPDATE t SET n = 8; UPDATE t SET n = 7");
+        let mut gated = place.gated("URL data/");
+        write(LIVE, &insert(2));
+        confirm(&gated);
+        place.control_bucket(serde_json::json!({ "denied_part": "archive.db" }));
+        fs::copy(place.path(LIVE), place.path(ARCHIVE)).unwrap();
+        gated.capture.wait_for("lack a permission");
+        unseen(&gated, || fs::copy(place.path("template.db"), place.path(LIVE))).unwrap();
+        let client = respond(&gated);
+        // Long enough for an upload that does not wait.
+        std::thread::sleep(Duration::from_millis(1_500));
+        assert_eq!(place.restored("URL/app.db"), "1,2", "{mode}");
+        place.control_bucket(serde_json::json!({ "denied_part": null }));
+        assert_eq!(line(&client), Ok("saved\n".to_owned()));
+        assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", "1,2"]);
+    }
+}

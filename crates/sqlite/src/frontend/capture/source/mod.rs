@@ -16,6 +16,7 @@ mod orphan;
 mod pause;
 mod reader;
 mod slots;
+mod stamp;
 mod state;
 mod successor;
 #[cfg(test)]

@@ -6,6 +6,7 @@
 use super::frames::Span;
 use super::journal::Journal;
 use super::mark::Mark;
+use super::stamp::{Baseline, Stamp};
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
 use super::successor::Successor;
 use super::wal::{Orphan, Pass, Wal};
@@ -24,19 +25,6 @@ pub(crate) enum Depth {
     Quick,
     /// Finds every commit that preceded the call. Only this may complete a ticket.
     Thorough,
-}
-
-/// Shows a write to the database file that has caused no event.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Stamp {
-    version: Option<Version>,
-    header: [u8; HEADER_BYTES],
-}
-
-struct Baseline {
-    stamp: Stamp,
-    /// Any later write gets another time.
-    is_settled: bool,
 }
 
 /// The last event, as far as that matters for the next.
@@ -86,6 +74,8 @@ pub(crate) struct Reader {
     /// No journal has ended since the last write, which may therefore be of a transaction without one.
     pub(super) has_unjournaled_write: bool,
     pub(super) stray_writer: StrayWriter,
+    /// A writer has closed the file right after a write, as a copy does. SQLite ends its log in between, if it has one.
+    pub may_have_been_copied_over: bool,
     /// A `.lock` that its holder does not release between its transactions.
     pub(super) kept_dot_lock: Option<Identity>,
     /// The first state was read under a lock that may have been a transaction's.
@@ -145,6 +135,7 @@ impl Reader {
             shrunk_from: None,
             has_unjournaled_write: true,
             stray_writer: StrayWriter::None,
+            may_have_been_copied_over: false,
             kept_dot_lock: None,
             has_accepted_lock: false,
             database_closes: 0,
@@ -478,6 +469,7 @@ impl Reader {
 
     fn note_close(&mut self) -> io::Result<()> {
         self.database_closes += 1;
+        self.may_have_been_copied_over |= self.last == Last::DatabaseWritten;
         self.journal.iter_mut().for_each(Journal::note_database_close);
         let Some(wal) = &mut self.wal else { return Ok(()) };
         wal.note_database_close();

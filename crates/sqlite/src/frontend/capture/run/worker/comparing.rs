@@ -96,8 +96,12 @@ impl Worker {
             mirror.require_structure(image, uses.as_ref())?;
         }
         let is_copy = changes.stray == Stray::WhileClosed && !changes.has_miss && !unnamed.is_empty();
+        // In rollback mode, the header of a copy can look like that of a later commit.
+        let may_replace = std::mem::take(&mut image.source.reader().may_have_been_copied_over);
         let logged = if is_copy || is_other_database(&before, &after) {
             self.hold_back(mirror, || mirror.log_replacement(image, difference))
+        } else if may_replace && !difference.pages.is_empty() {
+            self.hold_back(mirror, || mirror.log_difference(image, &difference))
         } else {
             mirror.log_difference(image, &difference)
         };

@@ -13,6 +13,8 @@ use std::path::{Path, PathBuf};
 pub(crate) trait Host {
     type Handle: Clone;
 
+    /// Gets the [sequence](crate::machine::Changes::sequence) of each examination.
+    fn note_sequence(&mut self, _files: &[PathBuf]) {}
     /// Lets the program finish copying or unpacking the folders of these new databases.
     fn await_folders(&mut self, _files: &BTreeSet<PathBuf>) {}
     /// Captures a database that the program has created. It waits for no request. `None` if the file is gone, or
@@ -127,6 +129,7 @@ impl<F: Files, H: Host> Driver<F, H> {
             (Output::Examine { purpose, rechecks }, Some(tree)) => {
                 host.check_replaced()?;
                 let mut changes = tree.changes(machine.members())?;
+                host.note_sequence(&changes.sequence);
                 if rechecks {
                     changes.created.extend(tree.recheck(machine.members())?);
                 }

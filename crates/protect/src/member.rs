@@ -329,6 +329,11 @@ impl Launcher {
 impl Host for Launcher {
     type Handle = Arc<Database>;
 
+    fn note_sequence(&mut self, files: &[PathBuf]) {
+        let root = &self.directory.as_ref().expect("only a directory is examined").root;
+        self.registry.rotations.note_events(files.iter().filter_map(|file| file.strip_prefix(root).ok()?.to_str()));
+    }
+
     fn await_folders(&mut self, files: &BTreeSet<PathBuf>) {
         let root = &self.directory.as_ref().expect("only a directory gains members").root;
         let started = Instant::now();

@@ -21,10 +21,12 @@ const ORDERED_REPLACEMENTS_MAX: usize = 16;
 /// How often a replacement looks for the copy of an arrival that is gone. Scratch databases would otherwise keep it waiting for good.
 const FOLLOWED_DEPARTURES_MAX: u32 = 2;
 
-/// When a file was last changed. Within one tick of the clock, the larger file is more likely the archive.
+/// When a file was last changed. Events order the changes within one tick of the clock. Without any, as at a start, the
+/// larger file is more likely the archive.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Age {
     changed_at: (i64, i64),
+    last_event: u64,
     bytes: Reverse<u64>,
 }
 
@@ -33,6 +35,7 @@ impl Age {
     pub fn of(file: &Path) -> Self {
         let of_file = |file: std::fs::Metadata| Self {
             changed_at: (file.ctime(), file.ctime_nsec()),
+            last_event: 0,
             bytes: Reverse(file.len()),
         };
         file.metadata().map(of_file).unwrap_or_default()
@@ -226,6 +229,9 @@ struct State {
     precedences: Vec<Precedence>,
     /// The members that were overwritten in place since the last examination began, which may have missed their archives.
     unexamined: BTreeMap<String, Age>,
+    /// The number of the last change to the file of each name.
+    last_events: BTreeMap<String, u64>,
+    event_count: u64,
 }
 
 impl State {
@@ -235,13 +241,17 @@ impl State {
         self.precedences.retain(|it| it.member != name);
     }
 
-    /// Notes the commits that the replacements which have just joined must follow.
-    fn note_commits<M: Captured>(&mut self, members: &Members<M>) {
-        let Order { replacements, arrivals, ages, .. } = &self.order;
+    /// Notes the ages of the replacements that have just joined, and the commits that they must follow.
+    fn place_replacements<M: Captured>(&mut self, members: &Members<M>) {
+        let Order { replacements, arrivals, ages, .. } = &mut self.order;
         let has_just_joined = |name: &&String| replacements.get(*name).is_some_and(Option::is_none);
         let joined = BTreeSet::from_iter(ages.keys().filter(has_just_joined).cloned());
         if joined.is_empty() {
             return;
+        }
+        // Only now, because a capture can report an overwrite before an examination has read its event.
+        for (name, age) in ages.iter_mut().filter(|(name, _)| joined.contains(*name)) {
+            age.last_event = self.last_events.get(name).copied().unwrap_or(0);
         }
         // The order has the first uploads. A database that the command line names has no path in the directory.
         let is_other = |name: &String| !ages.contains_key(name) && !arrivals.contains(name) && !name.is_empty();
@@ -259,6 +269,15 @@ pub(crate) struct Rotations(Mutex<State>);
 impl Rotations {
     pub fn note_move(&self, old: &str, new: &str) {
         self.0.locked().order.moves.insert(old.to_owned(), new.to_owned());
+    }
+
+    /// The files of these names have changed, in this order.
+    pub fn note_events<'a>(&self, names: impl Iterator<Item = &'a str>) {
+        let state = &mut *self.0.locked();
+        for name in names {
+            state.event_count += 1;
+            state.last_events.insert(name.to_owned(), state.event_count);
+        }
     }
 
     /// `new` is the name that the file of this member has now. [`Self::note_end`] must follow, and gets the result.
@@ -314,7 +333,7 @@ impl Rotations {
             return;
         }
         let members = Members::of(members());
-        state.note_commits(&members);
+        state.place_replacements(&members);
         state.order.settle(|name| members.upload(name));
         state.precedences.retain_mut(|Precedence { member, commits, replacements }| {
             replacements.iter().any(|name| state.order.ages.contains_key(name))

@@ -40,6 +40,8 @@ pub(crate) struct Changes {
     pub opened: BTreeSet<PathBuf>,
     /// The databases that are not members.
     pub created: BTreeSet<PathBuf>,
+    /// The present and former members whose files were written or have arrived, in the order of those events.
+    pub sequence: Vec<PathBuf>,
     /// A member may be gone or replaced.
     pub has_removal: bool,
     /// Only the events that have come since can confirm a finding.

@@ -16,7 +16,7 @@ pub use classify::Uncovered;
 
 use crate::error::{Error, Result};
 use crate::machine::Changes;
-use crate::platform::Watch;
+use crate::platform::{Change, Watch};
 use classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, WAL_SUFFIXES, with_suffix, without_suffix};
 use downloads::{Downloads, Examination};
 use exclude::Exclusions;
@@ -226,6 +226,9 @@ impl<F: Files> Tree<F> {
         let events = self.files.take_changes();
         // A capture that waits for its server would notice only afterwards that another file has its name.
         changes.has_removal |= events.iter().any(|(path, it)| it.is_of_name() && members.contains_key(path));
+        let writes = events.iter().filter(|(_, change)| matches!(change, Change::Write | Change::Entry));
+        let is_database = |path: &&PathBuf| members.contains_key(*path) || self.freed.contains(*path);
+        changes.sequence = writes.map(|(path, _)| path).filter(is_database).cloned().collect();
         self.races.note_walk(&self.files, &found, &events);
         self.leave_to_catalog(&mut found, &|file| !journaled.contains(file) && !may_be_renamed);
         let is_taken = |file: &&PathBuf| {

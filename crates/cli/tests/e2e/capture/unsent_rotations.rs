@@ -386,3 +386,30 @@ fn database_in_rollback_mode_that_is_overwritten_by_a_busier_one_waits_for_its_a
         assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", "1,2"]);
     }
 }
+
+/// Regression: within one tick of the file clock, the larger file was taken for the archive.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn replacement_right_after_the_copy_over_its_archive_waits_although_it_is_larger() {
+    for arguments in ["URL data/", "URL data/ --files"] {
+        let place = Place::new(Kind::S3);
+        for (file, row) in [(LIVE, 1), (ARCHIVE, 9), ("larger.db", 7)] {
+            create(&place, file, row);
+        }
+        stock_write(&place.path("larger.db"), "CREATE TABLE large AS SELECT randomblob(50000)");
+        let gated = place.gated(arguments);
+        confirm(&gated);
+        place.control_bucket(serde_json::json!({ "denied_part": "archive.db" }));
+        unseen(&gated, || {
+            fs::copy(place.path(LIVE), place.path(ARCHIVE)).unwrap();
+            rename(&place, "larger.db", LIVE);
+        });
+        let client = respond(&gated);
+        // Long enough for an upload that does not wait.
+        std::thread::sleep(Duration::from_millis(1_500));
+        assert_eq!(place.restored("URL/app.db"), "1", "{arguments}");
+        place.control_bucket(serde_json::json!({ "denied_part": null }));
+        assert_eq!(line(&client), Ok("saved\n".to_owned()));
+        assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", "1"]);
+    }
+}

@@ -270,6 +270,18 @@ fn file_that_is_rotated_back_to_its_name_after_a_restart_in_the_outage_is_sent()
     assert_eq!(databases(&place, "copy"), ["app.db 4", "archive.db 2", "other.db 3"]);
 }
 
+/// The bucket refuses the archive of `old_rows`, and a database with the row 7 has taken their place.
+#[track_caller]
+fn assert_waits_for_refused_archive(place: &Place, gated: &Gated, old_rows: &str, case: &str) {
+    let client = respond(gated);
+    // Long enough for an upload that does not wait.
+    std::thread::sleep(Duration::from_millis(1_500));
+    assert_eq!(place.restored("URL/app.db"), old_rows, "{case}");
+    place.control_bucket(serde_json::json!({ "denied_part": null }));
+    assert_eq!(line(&client), Ok("saved\n".to_owned()), "{case}");
+    assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", old_rows], "{case}");
+}
+
 /// `overwrite` empties the database after its rows were copied to an archive, whose uploads are refused.
 fn assert_archive_comes_first(arguments: &str, overwrite: impl FnOnce(&Place)) {
     let place = Place::new(Kind::S3);
@@ -284,13 +296,7 @@ fn assert_archive_comes_first(arguments: &str, overwrite: impl FnOnce(&Place)) {
     stock_write(&place.path(LIVE), &format!("VACUUM INTO '{}'", place.path(ARCHIVE).display()));
     gated.capture.wait_for("lack a permission");
     unseen(&gated, || overwrite(&place));
-    let client = respond(&gated);
-    // Long enough for an upload that does not wait.
-    std::thread::sleep(Duration::from_millis(1_500));
-    assert_eq!(place.restored("URL/app.db"), "1,2");
-    place.control_bucket(serde_json::json!({ "denied_part": null }));
-    assert_eq!(line(&client), Ok("saved\n".to_owned()));
-    assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", "1,2"]);
+    assert_waits_for_refused_archive(&place, &gated, "1,2", arguments);
 }
 
 /// Regression: the archive counted as one that cannot be captured, so that no name had the confirmed rows.
@@ -377,13 +383,7 @@ fn database_in_rollback_mode_that_is_overwritten_by_a_busier_one_waits_for_its_a
         fs::copy(place.path(LIVE), place.path(ARCHIVE)).unwrap();
         gated.capture.wait_for("lack a permission");
         unseen(&gated, || fs::copy(place.path("template.db"), place.path(LIVE))).unwrap();
-        let client = respond(&gated);
-        // Long enough for an upload that does not wait.
-        std::thread::sleep(Duration::from_millis(1_500));
-        assert_eq!(place.restored("URL/app.db"), "1,2", "{mode}");
-        place.control_bucket(serde_json::json!({ "denied_part": null }));
-        assert_eq!(line(&client), Ok("saved\n".to_owned()));
-        assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", "1,2"]);
+        assert_waits_for_refused_archive(&place, &gated, "1,2", mode);
     }
 }
 
@@ -404,12 +404,6 @@ fn replacement_right_after_the_copy_over_its_archive_waits_although_it_is_larger
             fs::copy(place.path(LIVE), place.path(ARCHIVE)).unwrap();
             rename(&place, "larger.db", LIVE);
         });
-        let client = respond(&gated);
-        // Long enough for an upload that does not wait.
-        std::thread::sleep(Duration::from_millis(1_500));
-        assert_eq!(place.restored("URL/app.db"), "1", "{arguments}");
-        place.control_bucket(serde_json::json!({ "denied_part": null }));
-        assert_eq!(line(&client), Ok("saved\n".to_owned()));
-        assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", "1"]);
+        assert_waits_for_refused_archive(&place, &gated, "1", arguments);
     }
 }

@@ -210,14 +210,12 @@ struct Turn {
 }
 
 impl ReplacementGuard for Turn {
-    fn note_overwrite(&self) -> bool {
-        let Some(registry) = self.registry.upgrade() else { return false };
-        let waits = registry
-            .rotations
-            .note_overwrite(&self.name, Age::of(&self.file), || registry.is_closing.load(Ordering::SeqCst));
+    fn note_overwrite(&self) {
+        let Some(registry) = self.registry.upgrade() else { return };
+        let is_closing = || registry.is_closing.load(Ordering::SeqCst);
+        registry.rotations.note_overwrite(&self.name, Age::of(&self.file), is_closing);
         // Asks for an examination. The run may have ended.
         _ = self.alarm.send(());
-        waits
     }
 
     fn awaited_bytes(&self) -> Option<u64> {

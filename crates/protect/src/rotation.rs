@@ -1,4 +1,4 @@
-//! Orders the uploads of a program that renames or copies a database, and gives its old name to another.
+//! Orders the uploads of a program that renames or copies a database, and then replaces or empties it.
 //!
 //! Until that file is replicated, only the old name's stream has its rows. If the new database replaced them first, the
 //! loss of the machine would leave confirmed writes under neither name. Nothing shows where a copy has come from, so a
@@ -6,6 +6,7 @@
 //! gone into an archive that exists, so it waits for older replacements too, and for the commits that others have had.
 
 use crate::renames::Captured;
+use crate::tree::classify::with_suffix;
 use highwater_base::Lock as _;
 use highwater_client::code::{Class, Coded as _};
 use highwater_sqlite::capture::EarlierCommits;
@@ -31,14 +32,15 @@ pub(crate) struct Age {
 }
 
 impl Age {
-    /// It takes the change time, which a copy cannot keep and a rename moves.
+    /// It takes the change time, which a copy cannot keep and a rename moves. A commit may have changed only the `-wal`.
     pub fn of(file: &Path) -> Self {
         let of_file = |file: std::fs::Metadata| Self {
             changed_at: (file.ctime(), file.ctime_nsec()),
             last_event: 0,
             bytes: Reverse(file.len()),
         };
-        file.metadata().map(of_file).unwrap_or_default()
+        let wal = with_suffix(file, "-wal").metadata().ok().filter(|wal| wal.len() > 0);
+        file.metadata().into_iter().chain(wal).map(of_file).max().unwrap_or_default()
     }
 }
 
@@ -51,6 +53,8 @@ enum Upload {
     Unsent(u64),
     /// The file has no commit or cannot be captured, which no wait changes.
     Stuck,
+    /// The file is replicated, but not a later commit that replaces its rows. With the bytes that are left to send.
+    Rewritten(u64),
     Replicated,
 }
 
@@ -138,7 +142,8 @@ impl Order {
         let is_due = |name: &str| matches!(upload(name), Upload::Unsent(_) | Upload::Stuck);
         self.moves.retain(|_, new| is_due(new));
         self.arrivals.retain(|name| is_due(name));
-        self.ages.retain(|name, _| is_due(name));
+        let is_replacing = |name: &str| is_due(name) || matches!(upload(name), Upload::Rewritten(_));
+        self.ages.retain(|name, _| is_replacing(name));
         let departures = std::mem::take(&mut self.departures);
         self.replacements.retain(|name, awaited| {
             let has_left = |name: &String| departures.contains_key(name) || upload(name) == Upload::Missing;
@@ -157,14 +162,14 @@ impl Order {
                 *followed += u32::from(*names != self.arrivals);
                 names.clone_from(&self.arrivals);
             }
-            is_due(name) && !names.is_empty()
+            is_replacing(name) && !names.is_empty()
         });
         self.followed.retain(|name, _| self.replacements.contains_key(name));
     }
 
     fn awaited_bytes(&self, name: &str, which: Awaited, upload: impl Fn(&str) -> Upload) -> Option<u64> {
         let bytes = |upload| match upload {
-            Upload::Replicated => None,
+            Upload::Replicated | Upload::Rewritten(_) => None,
             Upload::Unsent(bytes) => Some(bytes),
             Upload::Missing | Upload::Stuck => Some(0),
         };
@@ -177,8 +182,11 @@ impl Order {
         let is_first = |arrival: &&String| self.chain(arrival).iter().all(|moved| *moved != name);
         let arrivals =
             awaited.into_iter().flatten().flatten().filter(|it| self.arrivals.contains(*it)).filter(is_first);
-        let older = self.older_than(name).filter(|_| which == Awaited::All);
-        let arrived = arrivals.chain(older).map(|name| upload(name));
+        let older = self.older_than(name).filter(|_| which == Awaited::All).map(|name| match upload(name) {
+            Upload::Rewritten(bytes) => Upload::Unsent(bytes),
+            other => other,
+        });
+        let arrived = arrivals.map(|name| upload(name)).chain(older);
         let arrived = arrived.filter(|upload| *upload != Upload::Stuck).filter_map(bytes);
         // Those wait for nothing, and the next files of their names are younger.
         let own_age = self.waiting_age(name).filter(|_| which == Awaited::All);
@@ -199,7 +207,10 @@ impl<M: Captured> Members<M> {
         match self.0.get(name).map(|member| member.capture()) {
             None => Upload::Missing,
             // The file that has taken its name has yet to join.
-            Some(capture) if capture.is_file_replicated() && !capture.is_superseded() => Upload::Replicated,
+            Some(capture) if capture.is_file_replicated() && !capture.is_superseded() => {
+                let unsent_bytes = capture.is_replacing_rows().then(|| capture.health().pending_bytes);
+                unsent_bytes.map_or(Upload::Replicated, Upload::Rewritten)
+            }
             Some(capture) => {
                 let health = capture.health();
                 // A capture waits out a refusal as it does an outage.
@@ -227,7 +238,7 @@ struct Precedence {
 struct State {
     order: Order,
     precedences: Vec<Precedence>,
-    /// The members that were overwritten in place since the last examination began, which may have missed their archives.
+    /// The members whose rows were replaced in place since the last examination began, which may have missed their archives.
     unexamined: BTreeMap<String, Age>,
     /// The number of the last change to the file of each name.
     last_events: BTreeMap<String, u64>,
@@ -243,7 +254,7 @@ impl State {
 
     /// Notes the ages of the replacements that have just joined, and the commits that they must follow.
     fn place_replacements<M: Captured>(&mut self, members: &Members<M>) {
-        let Order { replacements, arrivals, ages, .. } = &mut self.order;
+        let Order { replacements, ages, .. } = &mut self.order;
         let has_just_joined = |name: &&String| replacements.get(*name).is_some_and(Option::is_none);
         let joined = BTreeSet::from_iter(ages.keys().filter(has_just_joined).cloned());
         if joined.is_empty() {
@@ -253,12 +264,14 @@ impl State {
         for (name, age) in ages.iter_mut().filter(|(name, _)| joined.contains(*name)) {
             age.last_event = self.last_events.get(name).copied().unwrap_or(0);
         }
-        // The order has the first uploads. A database that the command line names has no path in the directory.
-        let is_other = |name: &String| !ages.contains_key(name) && !arrivals.contains(name) && !name.is_empty();
+        // A database that the command line names has no path in the directory.
+        let is_other = |name: &String| !self.order.ages.contains_key(name) && !name.is_empty();
+        // Arrivals too, because the rows may have come into one after its first commit.
         for (name, member) in members.0.iter().filter(|(name, _)| is_other(name)) {
-            if let Some(commits) = member.capture().earlier_commits() {
-                self.precedences.push(Precedence { member: name.clone(), commits, replacements: joined.clone() });
-            }
+            let Some(commits) = member.capture().earlier_commits() else { continue };
+            let awaited = self.order.chain(name);
+            let replacements = joined.iter().filter(|it| !awaited.contains(it)).cloned().collect();
+            self.precedences.push(Precedence { member: name.clone(), commits, replacements });
         }
     }
 }
@@ -306,19 +319,19 @@ impl Rotations {
         self.0.locked().order.ages.insert(name.to_owned(), age);
     }
 
-    /// The same for a member that stays, unless no examination follows. Returns whether it does.
-    pub fn note_overwrite(&self, name: &str, age: Age, is_closing: impl FnOnce() -> bool) -> bool {
+    /// The same for a member that stays, unless no examination follows.
+    pub fn note_overwrite(&self, name: &str, age: Age, is_closing: impl FnOnce() -> bool) {
         let mut state = self.0.locked();
         // Under the lock, so that the last examination cannot begin in between.
-        let waits = !is_closing();
-        state.unexamined.extend(waits.then(|| (name.to_owned(), age)));
-        waits
+        state.unexamined.extend((!is_closing()).then(|| (name.to_owned(), age)));
     }
 
     /// Precedes each examination. [`Self::settle`] must follow.
     pub fn begin_examination(&self) {
         let state = &mut *self.0.locked();
         for (name, age) in std::mem::take(&mut state.unexamined) {
+            // Its stream has its file, even if no examination has seen that.
+            state.order.arrivals.remove(&name);
             state.join(&name, true);
             state.order.ages.insert(name, age);
         }

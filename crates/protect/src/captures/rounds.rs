@@ -1,9 +1,9 @@
 //! Does the waits of a round, which the machine decides.
 
 use super::Captures;
-use crate::files::Running;
 use crate::machine::{Decision, Input, Member, Round, TICK_MS, Unlogged};
 use crate::member::Database;
+use crate::rotation::Awaited;
 use highwater_sqlite::capture::Capture;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -44,13 +44,9 @@ impl Captures {
                     // A wait for a database that waits for another would see no progress, and time out.
                     members.sort_by_cached_key(|member| self.registry.rotations.rank(&member.handle.name.relative));
                     let wait = self.files.as_ref().map(|files| files.barrier().begin_wait());
-                    let overwrites = count_early_overwrites(&members);
-                    let result = match await_all(&members, timeout, self.files.as_ref()) {
+                    let result = match self.await_all(&members, timeout) {
                         Some(failed) => Input::Replicated(round, Some(failed.clone())),
-                        None => {
-                            let is_disturbed = is_pursuing || count_early_overwrites(&members) > overwrites;
-                            self.find_unlogged(&members, is_disturbed).into_input(round)
-                        }
+                        None => self.find_unlogged(&members, is_pursuing).into_input(round),
                     };
                     let is_replicated = matches!(result, Input::Replicated(_, None));
                     if is_replicated && wait.is_some_and(|wait| !wait.finish(timeout, &|| self.list())) {
@@ -73,7 +69,7 @@ impl Captures {
     }
 
     /// Among the members that a wait has just passed. Those that had left before it have passed their debts on.
-    fn find_unlogged(&self, members: &[Member<Arc<Database>>], is_disturbed: bool) -> Unlogged {
+    fn find_unlogged(&self, members: &[Member<Arc<Database>>], is_pursuing: bool) -> Unlogged {
         let mut unlogged = Unlogged::default();
         let Some(directory) = &self.directory else { return unlogged };
         for member in members.iter().filter(|member| !member.has_left && member.handle.capture.has_left_unlogged()) {
@@ -82,7 +78,7 @@ impl Captures {
         }
         // The wait for a file without a commit passes, and the program may have emptied it just before.
         let has_passed_empty = members.iter().any(|it| !it.has_left && it.handle.capture.logged_commit() == 0);
-        if is_disturbed || has_passed_empty {
+        if is_pursuing || has_passed_empty {
             self.step(Input::Tick);
             let names = self.registry.rotations.unsent_arrivals(|| self.list());
             unlogged.possible_copies = names.iter().map(|name| directory.root.join(name)).collect();
@@ -108,41 +104,40 @@ impl Captures {
             _ => Input::Owned(round, self.record_renames(timeout).is_ok()),
         }
     }
-}
 
-fn count_early_overwrites(members: &[Member<Arc<Database>>]) -> u64 {
-    members.iter().map(|member| member.handle.capture.count_early_overwrites()).sum()
-}
-
-/// Returns the member for which the wait failed.
-fn await_all<'a>(
-    members: &'a [Member<Arc<Database>>],
-    timeout: Duration,
-    files: Option<&Running>,
-) -> Option<&'a Member<Arc<Database>>> {
-    let (left, members): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.has_left);
-    // All tickets first, so that the databases replicate at the same time.
-    let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket_for_response()));
-    Capture::send_together(members.iter().map(|member| &member.handle.capture).zip(tickets.iter().copied()));
-    // The successor of such a member waits for it, and so would show no progress.
-    if let Some(member) = left.into_iter().find(|member| !member.handle.capture.await_end(timeout)) {
-        return Some(member);
-    }
-    for (member, ticket) in members.into_iter().zip(tickets) {
-        let is_replicated = loop {
-            let progress = || files.map(|files| files.barrier().progress());
-            let (before, started) = (progress(), Instant::now());
-            let is_replicated = member.handle.capture.wait(ticket, timeout);
-            // Its commits wait for their files, so an upload of those is progress too.
-            let is_behind_files =
-                started.elapsed() >= timeout && progress() != before && member.handle.capture.health().cause.is_none();
-            if is_replicated || !is_behind_files {
-                break is_replicated;
-            }
-        };
-        if !is_replicated {
+    /// Returns the member for which the wait failed.
+    fn await_all<'a>(
+        &self,
+        members: &'a [Member<Arc<Database>>],
+        timeout: Duration,
+    ) -> Option<&'a Member<Arc<Database>>> {
+        let (left, members): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.has_left);
+        // All tickets first, so that the databases replicate at the same time.
+        let tickets = Vec::from_iter(members.iter().map(|member| member.handle.capture.ticket_for_response()));
+        Capture::send_together(members.iter().map(|member| &member.handle.capture).zip(tickets.iter().copied()));
+        // The successor of such a member waits for it, and so would show no progress.
+        if let Some(member) = left.into_iter().find(|member| !member.handle.capture.await_end(timeout)) {
             return Some(member);
         }
+        let mut held = members.into_iter().zip(tickets);
+        held.find(|(member, ticket)| !self.await_ticket(&member.handle, *ticket, timeout)).map(|(member, _)| member)
     }
-    None
+
+    /// Its commits may wait for files or for other databases, so an upload of those is progress too.
+    fn await_ticket(&self, database: &Database, ticket: u64, timeout: Duration) -> bool {
+        let progress = || {
+            let databases =
+                self.registry.rotations.awaited_bytes(&database.name.relative, Awaited::All, || self.list());
+            (self.files.as_ref().map(|files| files.barrier().progress()), databases)
+        };
+        loop {
+            let (before, started) = (progress(), Instant::now());
+            if database.capture.wait(ticket, timeout) {
+                return true;
+            }
+            if started.elapsed() < timeout || progress() == before || database.capture.health().cause.is_some() {
+                return false;
+            }
+        }
+    }
 }

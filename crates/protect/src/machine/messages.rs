@@ -65,7 +65,7 @@ pub(crate) struct Unlogged {
     /// The members that the wait has passed because their files had left their names with unlogged commits.
     pub(super) files: BTreeMap<u64, PathBuf>,
     has_renamed: bool,
-    /// The new databases that are not replicated, if an awaited one was replaced, emptied or overwritten meanwhile.
+    /// The new databases that are not replicated, if an awaited one was replaced or emptied meanwhile.
     pub possible_copies: Vec<PathBuf>,
 }
 

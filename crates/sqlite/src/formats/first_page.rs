@@ -4,6 +4,7 @@
 
 use super::journal_format::{JOURNAL_MODE, WRITE_AHEAD_LOG};
 use super::record::{header_page_size, is_page_size, is_zero};
+use super::reserved::is_encrypted;
 use highwater_disk::File;
 use std::io;
 use std::ops::Range;
@@ -15,6 +16,7 @@ const CHANGE_COUNTER: Range<usize> = 24..28;
 const PAGES: Range<usize> = 28..32;
 const PAGES_VALID_FOR: Range<usize> = 92..96;
 const FIRST_TRUNK: Range<usize> = 32..36;
+const FREE_PAGES: Range<usize> = 36..40;
 const LARGEST_ROOT: Range<usize> = 52..56;
 const WRITER_VERSION: Range<usize> = 96..100;
 const SCHEMA_COOKIE: Range<usize> = 40..44;
@@ -47,6 +49,12 @@ pub(crate) fn writer_version(page: &[u8]) -> u32 {
 /// The first page of the free list, or 0.
 pub(crate) fn first_trunk(page: &[u8]) -> u32 {
     field(page, FIRST_TRUNK)
+}
+
+/// What a database of this size holds besides its free pages. Those of an encrypted one count too.
+pub(crate) fn used_bytes(page: &[u8], database_bytes: u64) -> u64 {
+    let free_pages = if is_encrypted(page) { 0 } else { field(page, FREE_PAGES) };
+    database_bytes.saturating_sub(u64::from(free_pages) * u64::from(header_page_size(page)))
 }
 
 pub(crate) fn has_auto_vacuum(page: &[u8]) -> bool {

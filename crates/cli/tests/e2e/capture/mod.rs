@@ -67,8 +67,9 @@ mod stress;
 mod successors;
 mod threads;
 #[cfg(target_os = "linux")]
-mod unsent_renames;
+mod unsent_removals;
 #[cfg(target_os = "linux")]
+mod unsent_renames;
 mod unsent_rotations;
 #[cfg(target_os = "linux")]
 mod vacated;

@@ -15,7 +15,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-const ARCHIVE: &str = "data/archive.db";
+pub(super) const ARCHIVE: &str = "data/archive.db";
 
 /// Returns once both names have joined the run again.
 fn rotate(place: &Place, gated: &Gated, row: u32) {
@@ -272,7 +272,7 @@ fn file_that_is_rotated_back_to_its_name_after_a_restart_in_the_outage_is_sent()
 
 /// The bucket refuses the archive of `old_rows`, and a database with the row 7 has taken their place.
 #[track_caller]
-fn assert_waits_for_refused_archive(place: &Place, gated: &Gated, old_rows: &str, case: &str) {
+pub(super) fn assert_waits_for_refused_archive(place: &Place, gated: &Gated, old_rows: &str, case: &str) {
     let client = respond(gated);
     // Long enough for an upload that does not wait.
     std::thread::sleep(Duration::from_millis(1_500));

@@ -1,6 +1,7 @@
 //! What is left of a database whose file was renamed or deleted.
 
 use super::context::{CaptureError, Context, Options};
+use super::mirror::Mirror;
 use super::mirror::state::State;
 use super::platform::Handle;
 use super::platform::os::Identity;
@@ -315,9 +316,13 @@ impl Capture {
     /// Whether its stream holds this file, and not only an earlier one of that name.
     #[must_use]
     pub fn is_file_replicated(&self) -> bool {
-        let Some(mirror) = self.shared.mirror.get() else { return false };
-        let opened_lsn = lock(&self.shared.queue).opened_lsn.max(self.first_lsn);
-        mirror.engine.progress().acknowledged_lsn >= opened_lsn
+        self.shared.mirror.get().is_some_and(Mirror::is_file_sent)
+    }
+
+    /// Whether its stream lacks a commit that replaces rows of that file.
+    #[must_use]
+    pub fn is_replacing_rows(&self) -> bool {
+        self.shared.mirror.get().is_some_and(Mirror::has_unsent_replacement)
     }
 }
 

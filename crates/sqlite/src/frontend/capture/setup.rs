@@ -42,7 +42,7 @@ pub struct Setup {
     pub claim_guard: Option<Arc<dyn ClaimGuard>>,
     /// Is asked before the file replaces the database that had its name.
     pub replacement_guard: Option<Arc<dyn ReplacementGuard>>,
-    /// Is asked before a replacement is sent, as another database that was written over the file.
+    /// Is asked before a commit is sent that replaces rows, as when another database was written over the file.
     pub overwrite_guard: Option<Arc<dyn ReplacementGuard>>,
     /// Present if the directory's other files are protected too.
     pub file_guard: Option<Arc<dyn FileGuard>>,
@@ -111,10 +111,8 @@ pub trait ReplacementGuard: std::fmt::Debug + Send + Sync {
     /// What must be uploaded first. `None` once the replacement may be logged.
     fn awaited_bytes(&self) -> Option<u64>;
 
-    /// Says that another database was written over the file, whose capture goes on. Returns whether that has to wait.
-    fn note_overwrite(&self) -> bool {
-        false
-    }
+    /// Says that a commit replaces the rows of a file that is replicated, and whose capture goes on.
+    fn note_overwrite(&self) {}
 }
 
 /// What a database must know of the files beside it.

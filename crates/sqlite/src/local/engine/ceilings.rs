@@ -1,19 +1,22 @@
 //! Limits how much of a mirror's log is sent.
 
-use std::sync::OnceLock;
+use super::Engine;
+use super::turns::Turns;
+use crate::sys::guard::lock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, OnceLock};
 
 pub(crate) struct Ceiling {
     /// The last commit that may be sent.
     commit: AtomicU64,
-    /// Whether all commits that were logged before the call may be.
-    is_open: Box<dyn Fn() -> bool + Send + Sync>,
+    /// How far that may rise among the commits that were logged before the call.
+    limit: Box<dyn Fn(&Engine) -> u64 + Send + Sync>,
 }
 
 impl Ceiling {
-    pub fn at(commit: u64, is_open: impl Fn() -> bool + Send + Sync + 'static) -> Self {
-        Self { commit: commit.into(), is_open: Box::new(is_open) }
+    pub fn at(commit: u64, limit: impl Fn(&Engine) -> u64 + Send + Sync + 'static) -> Self {
+        Self { commit: commit.into(), limit: Box::new(limit) }
     }
 
     pub fn raise(&self, commit: u64) {
@@ -21,9 +24,9 @@ impl Ceiling {
     }
 
     /// `logged` must be read before this call. A commit that is logged after the question is not covered by the answer.
-    pub fn sendable(&self, logged: u64) -> u64 {
-        if self.commit.load(SeqCst) < logged && (self.is_open)() {
-            self.raise(logged);
+    pub fn sendable(&self, engine: &Engine, logged: u64) -> u64 {
+        if self.commit.load(SeqCst) < logged {
+            self.raise(logged.min((self.limit)(engine)));
         }
         self.commit.load(SeqCst)
     }
@@ -36,6 +39,10 @@ pub(crate) struct Ceilings {
     pub files: OnceLock<Ceiling>,
     /// A replacement follows the databases that may have the rows which it replaces.
     pub turn: OnceLock<Ceiling>,
+    /// No other lock is taken under this one, because other databases read it while they decide on their own turns.
+    pub turns: Mutex<Turns>,
+    /// Held while a turn is taken, so that no thread finds it taken before the other databases know of it.
+    pub taking_turn: Mutex<()>,
 }
 
 impl Ceilings {
@@ -45,6 +52,7 @@ impl Ceilings {
 
     /// Holds the commits after this one again. The stream must have all others.
     pub fn lower(&self, commit: u64) {
+        *lock(&self.turns) = Turns::default();
         self.all().for_each(|ceiling| ceiling.commit.store(commit, SeqCst));
     }
 }

@@ -36,6 +36,7 @@ pub mod status_page;
 #[cfg(test)]
 pub(crate) mod tests;
 pub(crate) mod timer;
+mod turns;
 pub(crate) mod wal;
 
 pub use crate::formats::layout::Layout;
@@ -52,6 +53,7 @@ pub use integrity::decode_checksum_cache;
 pub use role::Role;
 pub use state::{Drain, Engine, OpenOptions};
 pub(crate) use status::wall;
+pub(crate) use turns::Turns;
 
 /// The paths of a database's files.
 pub mod layout {

@@ -87,23 +87,21 @@ impl Engine {
 
     /// The last commit that may be sent. It never falls.
     pub(crate) fn sendable_lsn(&self) -> u64 {
-        let sendable = self.ceilings.all().map(|ceiling| ceiling.sendable(self.log.confirmed().lsn));
+        let sendable = self.ceilings.all().map(|ceiling| ceiling.sendable(self, self.log.confirmed().lsn));
         sendable.min().unwrap_or(u64::MAX)
     }
 
     /// Like [`Self::is_held_back`], for files alone. Another database may ask this while it decides on its own turn.
     pub(crate) fn awaits_files(&self) -> bool {
         let logged = self.log.confirmed().lsn;
-        let sendable = self.ceilings.files.get().map_or(u64::MAX, |ceiling| ceiling.sendable(logged));
+        let sendable = self.ceilings.files.get().map_or(u64::MAX, |ceiling| ceiling.sendable(self, logged));
         sendable < logged && sendable <= self.meta().acknowledged_lsn
     }
 
-    /// Whether a commit waits for other databases.
-    pub(crate) fn awaits_turn(&self) -> bool {
-        self.ceilings.turn.get().is_some_and(|ceiling| {
-            let logged = self.log.confirmed().lsn;
-            ceiling.sendable(logged) < logged
-        })
+    /// The last commit before the first that waits for other databases, if one does.
+    pub(crate) fn lsn_before_turn(&self) -> Option<u64> {
+        let (ceiling, logged) = (self.ceilings.turn.get()?, self.log.confirmed().lsn);
+        Some(ceiling.sendable(self, logged)).filter(|sendable| *sendable < logged)
     }
 
     /// A hint that [`Self::save_in_flight`] will follow soon.

@@ -97,8 +97,8 @@ struct DriverState {
     requested: u64,
     /// A caller requested a claim, whether or not commits are pending.
     claim_requested: bool,
-    /// A commit was waiting for its turn at the last look.
-    awaits_turn: bool,
+    /// As of the last look. Each rise ends the wait of some commits.
+    lsn_before_turn: Option<u64>,
     /// `Word::ReplicationSteps` as the machine knows it.
     steps: Option<u64>,
     /// [`Driver::success_marker`] when the lock was released.
@@ -190,7 +190,7 @@ impl Driver {
             limit: Limit::default(),
             requested: 0,
             claim_requested: false,
-            awaits_turn: false,
+            lsn_before_turn: None,
             steps: None,
             success_marker: Default::default(),
             pending_since: None,
@@ -348,7 +348,8 @@ impl Driver {
             shared.raise(Word::SyncResolved, requested);
             shared.notify();
         }
-        if std::mem::replace(&mut core.awaits_turn, self.engine.awaits_turn()) && !core.awaits_turn {
+        let before = std::mem::replace(&mut core.lsn_before_turn, self.engine.lsn_before_turn());
+        if before.is_some() && before != core.lsn_before_turn {
             self.urgent.store(true, SeqCst);
         }
         let awaited = requested > shared.get(Word::SyncResolved) || self.urgent.load(SeqCst);
@@ -357,7 +358,7 @@ impl Driver {
             if core.sent_at.take_if(|at| *at + CONNECTION_IDLE_MS <= now).is_some() {
                 core.performer.stream.client().rest();
             }
-            return if core.awaits_turn { now + TURN_POLL_MS } else { u64::MAX };
+            return if core.lsn_before_turn.is_some() { now + TURN_POLL_MS } else { u64::MAX };
         }
         self.scheduled.store(true, SeqCst);
         let pending_since = *core.pending_since.get_or_insert(now);

@@ -2,10 +2,11 @@
 
 use super::stage::{Base, Stage, StagedPages};
 use crate::formats::btree::{self, CheckError, ReadPage, Uses};
-use crate::formats::first_page::other_page_size;
+use crate::formats::first_page::{other_page_size, used_bytes};
 use crate::formats::record::{is_zero, lock_page, page_hash};
 use crate::formats::wal_format::{Chain, read_page};
 use crate::frontend::capture::context::{Context, Result};
+use crate::frontend::capture::decide::contents::{Change, Contents};
 use crate::frontend::capture::platform::os::Identity;
 use crate::frontend::capture::source::{Changes, Snapshot, Source, Span, Target as _, View};
 use crate::local::bind::fresh::empty_page;
@@ -177,6 +178,16 @@ impl Image {
         self.base.read(1, &mut before)?;
         self.read(1, &mut after)?;
         Ok([before, after])
+    }
+
+    /// The mirror's contents, and what the image makes of them. It takes their [first pages](Self::first_pages).
+    pub fn measure(&self, before: &[u8], after: &[u8], difference: &Difference) -> (Contents, Change) {
+        let bytes = |pages: u64| pages * u64::from(self.page_size);
+        let change = Change {
+            used_bytes: used_bytes(after, bytes(self.pages.into())),
+            written_bytes: bytes(difference.pages.len() as u64),
+        };
+        (Contents::of(used_bytes(before, bytes(self.base.at.pages.into()))), change)
     }
 
     /// Ascending. Empty only if it equals the mirror.

@@ -7,13 +7,15 @@ pub(super) mod own;
 pub(super) mod spare;
 pub(super) mod stage;
 pub(super) mod state;
+mod turn;
 
 use super::access;
 use super::advice;
 use super::context::{CaptureError, Context, Result};
+use super::decide::contents::Contents;
 use super::faults::is_missing_or_mixed;
 use super::health::{Ages, Condition};
-use super::setup::{ReplacementGuard, Setup};
+use super::setup::Setup;
 use super::source::{Source, Span};
 use crate::formats::btree::Uses;
 use crate::formats::meta::Meta;
@@ -50,6 +52,8 @@ const CHECKPOINT_BYTES: u64 = 8 << 20;
 const IDLE_LOG_BYTES_MAX: u64 = 256 << 10;
 
 type Logged = std::result::Result<(), AppendFailed>;
+/// Reads the page at this place in a commit.
+type ReadPage<'a> = &'a mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>;
 
 pub(crate) struct Mirror {
     pub engine: Arc<Engine>,
@@ -59,6 +63,8 @@ pub(crate) struct Mirror {
     context: Context,
     ages: Mutex<Ages>,
     history: Mutex<History>,
+    /// As of the last commit. `None` until one has needed them.
+    contents: Mutex<Option<Contents>>,
     /// Its engine is kept for the next capture, so this one must neither write nor close it.
     is_handed_over: AtomicBool,
 }
@@ -190,11 +196,6 @@ impl Mirror {
         }
     }
 
-    /// Sends a commit after this one only while the guard awaits nothing. A mirror keeps its first guard.
-    pub fn send_in_turn(&self, guard: Arc<dyn ReplacementGuard>, commit: u64) {
-        self.engine.ceilings.turn.get_or_init(|| Ceiling::at(commit, move || guard.awaited_bytes().is_none()));
-    }
-
     fn replicate(context: &Context, engine: Arc<Engine>) -> Result<Self> {
         let history = Mutex::new(History::open(context).inspect_err(|_| engine.close())?);
         super::Retention::apply(context, engine.progress().acknowledged_lsn > 0)?;
@@ -203,7 +204,10 @@ impl Mirror {
         engine.before_claim.get_or_init(|| Box::new(move |engine| before_claim(&guarded, engine)));
         if let Some(guard) = context.file_guard().cloned() {
             let commit = engine.meta().acknowledged_lsn;
-            engine.ceilings.files.get_or_init(|| Ceiling::at(commit, move || guard.is_settled()));
+            engine
+                .ceilings
+                .files
+                .get_or_init(|| Ceiling::at(commit, move |_| if guard.is_settled() { u64::MAX } else { 0 }));
         }
         engine.keep_recent_pages(RECENT_BYTES);
         engine.end_spent_segments_from(IDLE_LOG_BYTES_MAX);
@@ -224,8 +228,18 @@ impl Mirror {
         }));
         let mut ages = Ages::default();
         ages.logged(engine.last_lsn(), Instant::now());
-        let (context, ages) = (context.clone(), Mutex::new(ages));
-        Ok(Self { engine, replication, snapshots, owner, context, ages, history, is_handed_over: false.into() })
+        let (context, ages, contents) = (context.clone(), Mutex::new(ages), Mutex::default());
+        Ok(Self {
+            engine,
+            replication,
+            snapshots,
+            owner,
+            context,
+            ages,
+            history,
+            contents,
+            is_handed_over: false.into(),
+        })
     }
 
     /// Whether it was closed with every commit in its stream.
@@ -424,7 +438,7 @@ impl Mirror {
         Ok(())
     }
 
-    fn commit(&self, shape: CommitShape<'_>, read: &mut dyn FnMut(usize, &mut [u8]) -> io::Result<()>) -> Logged {
+    fn append(&self, shape: CommitShape<'_>, read: ReadPage<'_>) -> Logged {
         let before = self.engine.last_lsn();
         let replaced = self.engine.page_hashes(shape.pages)?;
         self.engine.append_commit(shape, read)?;

@@ -27,9 +27,18 @@ impl Spare {
         let Kept { engine, replication, snapshots, owner, lost_turns } =
             context.setup.as_ref()?.spares.take(context.member_path())?;
         let history = Mutex::new(History::open(context).inspect_err(|_| engine.close()).ok()?);
-        let (context, ages) = (context.clone(), Mutex::default());
-        let mirror =
-            Mirror { engine, replication, snapshots, owner, context, ages, history, is_handed_over: false.into() };
+        let (context, ages, contents) = (context.clone(), Mutex::default(), Mutex::default());
+        let mirror = Mirror {
+            engine,
+            replication,
+            snapshots,
+            owner,
+            context,
+            ages,
+            history,
+            contents,
+            is_handed_over: false.into(),
+        };
         Some(Self { mirror: Some(mirror), lost_turns })
     }
 

@@ -152,6 +152,7 @@ impl Capture {
             None => (Arc::new(Shared::new(&context, Machine::unopened())), None, 0),
             Some((mirror, image)) => {
                 let first_lsn = mirror.engine.last_lsn();
+                mirror.set_file_lsn(first_lsn);
                 let machine = if image.is_unchecked { Machine::checking } else { Machine::following };
                 let shared = Arc::new(Shared::new(&context, machine(first_lsn)));
                 shared.mirror.get_or_init(|| mirror);

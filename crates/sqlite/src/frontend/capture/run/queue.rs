@@ -32,8 +32,6 @@ pub(crate) struct Queue {
     pub source: Option<Arc<Source>>,
     /// The mirror's. Frames of another size are compared instead.
     pub page_size: u32,
-    /// The commit with which a database that has appeared during the run was first logged.
-    pub opened_lsn: u64,
     spans: Vec<Span>,
     /// The source at the last poll that explained everything, and the ticket of its commits so far.
     pub last_seen: Option<(Mark, u64)>,
@@ -57,8 +55,6 @@ pub(crate) struct Queue {
     pub has_lost_folder: bool,
     /// The worker has read a file that replaces a database, and will log it even if it is replaced too.
     pub keeps_turn: bool,
-    /// How often another database was written over one that was not replicated yet.
-    pub early_overwrites: u64,
     started: Instant,
 }
 
@@ -74,7 +70,6 @@ impl Shared {
             machine,
             source: None,
             page_size: 0,
-            opened_lsn: 0,
             spans: Vec::new(),
             last_seen: None,
             generation: 0,
@@ -87,7 +82,6 @@ impl Shared {
             is_asleep: false,
             has_lost_folder: false,
             keeps_turn: false,
-            early_overwrites: 0,
             started: Instant::now(),
         };
         Self {

@@ -56,12 +56,6 @@ impl Capture {
         keeps_turn && self.is_superseded()
     }
 
-    /// How often another database was written over a file that was not replicated yet. That waits for no copy of it.
-    #[must_use]
-    pub fn count_early_overwrites(&self) -> u64 {
-        lock(&self.shared.queue).early_overwrites
-    }
-
     fn ending(&self) -> Option<Ending> {
         let source = self.shared.source()?;
         // The reader follows the real path, and so cannot see that a symbolic link leads elsewhere by now.

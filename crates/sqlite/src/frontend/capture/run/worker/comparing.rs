@@ -8,7 +8,6 @@ use crate::frontend::capture::decide::machine::{Obstacle, Outcome};
 use crate::frontend::capture::decide::stray::{self, Verdict};
 use crate::frontend::capture::mirror::Mirror;
 use crate::frontend::capture::mirror::image::Image;
-use crate::frontend::capture::mirror::state::State;
 use crate::frontend::capture::source::{Ending, Source, Stray};
 use crate::sys::guard::lock;
 use highwater_client::code::{Code, Coded as _};
@@ -96,37 +95,19 @@ impl Worker {
             mirror.require_structure(image, uses.as_ref())?;
         }
         let is_copy = changes.stray == Stray::WhileClosed && !changes.has_miss && !unnamed.is_empty();
-        // In rollback mode, the header of a copy can look like that of a later commit.
-        let may_replace = std::mem::take(&mut image.source.reader().may_have_been_copied_over);
+        let was_closed_after_write = std::mem::take(&mut image.source.reader().may_have_been_copied_over);
+        let (contents, change) = image.measure(&before, &after, &difference);
+        // In rollback mode, only its extent tells a copy from a commit without a journal.
+        let may_replace = contents.is_mostly_discarded(change)
+            && (was_closed_after_write || (may_be_copy && contents.loses_many_rows(change)));
         let logged = if is_copy || is_other_database(&before, &after) {
-            self.hold_back(mirror, || mirror.log_replacement(image, difference))
-        } else if may_replace && !difference.pages.is_empty() {
-            self.hold_back(mirror, || mirror.log_difference(image, &difference))
+            mirror.hold_back(|| mirror.log_replacement(image, difference))
+        } else if may_replace {
+            mirror.hold_back(|| mirror.log_difference(image, &difference))
         } else {
             mirror.log_difference(image, &difference)
         };
         logged.map(|()| true).map_err(|failed| mirror.error(failed))
-    }
-
-    /// Keeps the replacement that `log` adds from its stream until it is its turn. The program may have
-    /// copied the rows that it replaces into another database.
-    fn hold_back<T>(&self, mirror: &Mirror, log: impl FnOnce() -> T) -> T {
-        let last_lsn = mirror.engine.last_lsn();
-        // The rows of a file that is still unsent are not confirmed. Each further wait would prolong the first.
-        let is_sent = mirror.engine.progress().acknowledged_lsn >= lock(&self.shared.queue).opened_lsn;
-        lock(&self.shared.queue).early_overwrites += u64::from(!is_sent);
-        let Some(guard) = self.context.overwrite_guard().filter(|_| is_sent).cloned() else { return log() };
-        // First, because the order forgets a file that is replicated.
-        lock(&self.shared.queue).opened_lsn = last_lsn + 1;
-        // Without this record, a start after a crash would send it like any other commit.
-        drop(State::update(&self.context, |state| state.replacement = Some(last_lsn + 1)));
-        if guard.note_overwrite() {
-            mirror.send_in_turn(guard, last_lsn);
-        }
-        let logged = log();
-        let last_lsn = mirror.engine.last_lsn();
-        lock(&self.shared.queue).opened_lsn = last_lsn;
-        logged
     }
 
     fn warn_if_slow(&mut self, time: Duration, source: &Source) {

@@ -45,10 +45,8 @@ impl Worker {
         self.monitor.check_use(&self.context, None, responded_at);
         let Some(mirror) = mirror else { return Ok(Outcome::NoDatabase) };
         mirror.replication.push();
-        let mut queue = lock(&self.shared.queue);
-        queue.page_size = mirror.engine.page_size();
-        queue.opened_lsn = mirror.engine.last_lsn();
-        drop(queue);
+        mirror.set_file_lsn(mirror.engine.last_lsn());
+        lock(&self.shared.queue).page_size = mirror.engine.page_size();
         self.shared.mirror.get_or_init(|| mirror);
         self.publish_access();
         Ok(Outcome::Succeeded)
@@ -128,6 +126,8 @@ impl Worker {
         if let Some(guard) = self.context.overwrite_guard().filter(|_| self.context.file_guard().is_some()) {
             mirror.send_in_turn(guard.clone(), mirror.engine.last_lsn());
         }
+        // It has had its turn, and takes no other.
+        mirror.set_file_lsn(mirror.engine.last_lsn() + 1);
         succession::replace(&self.context, &mirror, &image).map(|()| mirror)
     }
 

@@ -276,13 +276,14 @@ fn closed_database_can_be_renamed_and_opened_at_once() {
 fn restore_can_take_its_time_after_deleting_a_leftover_wal() {
     let place = Place::new(Kind::Folder);
     create(&place, "import.db", 7);
-    let (gated, open) = lasting(&place);
+    let (mut gated, open) = lasting(&place);
     abandon(open);
     // As a child of the program has it until its `exec`.
     let inherited = fs::File::options().write(true).open(place.path(WAL)).unwrap();
     fs::remove_file(place.path(WAL)).and_then(|()| fs::remove_file(place.path("data/a.db-shm"))).unwrap();
     await_unprotected(&place);
     drop(inherited);
+    gated.capture.wait_for("until the file is replaced");
     std::thread::sleep(std::time::Duration::from_secs(1));
     fs::copy(place.path("import.db"), place.path(FILE)).unwrap();
     stock_write(&place.path(FILE), &insert(8));

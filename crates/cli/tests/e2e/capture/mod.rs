@@ -35,6 +35,7 @@ mod hidden_logs;
 mod histories;
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 mod idle;
+mod leftover_logs;
 #[cfg(target_os = "linux")]
 mod mounts;
 #[cfg(target_os = "linux")]

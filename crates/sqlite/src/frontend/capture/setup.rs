@@ -77,6 +77,8 @@ pub(crate) struct Predecessor {
     pub checksums: Vec<u64>,
     /// The database's file has left the name, rather than being truncated or overwritten.
     pub has_moved: bool,
+    /// Only its mirror was lost, and the file is still the same.
+    pub is_rebuilt: bool,
     /// The end of its stream, if it was deleted or overwritten in this run rather than renamed.
     pub end_at_deletion: Option<StreamEnd>,
 }

@@ -26,7 +26,7 @@ use crate::local::engine::shared_file;
 use crate::sys::guard::lock;
 use highwater_client::code::{Class, Code, Coded as _};
 use std::io;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Once, PoisonError};
 use std::time::{Duration, Instant};
 
 /// The longest sleep, which also keeps a deadline of "never" within the clock's range.
@@ -39,6 +39,8 @@ const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothi
     given. Without one, it replicates the file if its structure is intact";
 const WAL_DELETED: &str = ", while it was still needed. Do not delete one that a crash has left, because it holds \
     commits. SQLite itself deletes that of a program which has lost its locks by copying its own open database file";
+const AWAITS_REPLACEMENT: &str = "its -wal was deleted with commits that the file lacks, so no response passes a gate \
+    until the file is replaced. Otherwise, start again to restore those commits";
 const COMMITS_DROPPED: &str = "is no longer captured, because SQLite has dropped commits from its -wal after a crash. Old \
     versions write a large transaction without checksums after ROLLBACK TO, so upgrade SQLite. The stream has those \
     commits. Behind a gate, the next start restores them and sets the file aside";
@@ -195,10 +197,12 @@ impl Worker {
     /// meanwhile, but the program is stopped only if it opens the file, which lacks commits.
     fn await_replacement(&self, error: &CaptureError) {
         let (Some(source), Some(_)) = (&self.source, self.context.root()) else { return };
+        let explained = Once::new();
         while source.reader().awaits_replacement() && !lock(&self.shared.queue).machine.is_finishing() {
             std::thread::sleep(REPLACEMENT_POLL);
             if source.ending() == Some(Ending::WalLost) {
                 self.save_stop(error);
+                explained.call_once(|| self.context.notice(AWAITS_REPLACEMENT));
             }
         }
     }

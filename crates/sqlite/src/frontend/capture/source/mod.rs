@@ -133,6 +133,15 @@ impl Source {
         self.reader().state.end(Ending::Overwritten { was_open });
     }
 
+    /// For a file that has replaced a database. A restore may delete that one's `-wal` only afterwards, which loses nothing.
+    pub fn note_replacement(&self) -> io::Result<()> {
+        let mut reader = self.reader();
+        let Some(wal) = &mut reader.wal else { return Ok(()) };
+        let Some(written) = wal.file.as_ref().map(|file| file.version()).transpose()? else { return Ok(()) };
+        wal.is_inherited = written.changed_at <= self.database.version()?.changed_at && !wal.is_open()?;
+        Ok(())
+    }
+
     /// Takes the file to be logged without reading it, if it has no log and `is_logged` says so.
     pub fn assume_logged(&self, is_logged: impl FnOnce(&View) -> bool) -> Result<Option<Snapshot>, ReadError> {
         let mut reader = self.poll(Depth::Thorough)?;

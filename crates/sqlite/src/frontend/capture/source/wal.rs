@@ -82,6 +82,8 @@ pub(super) struct Wal {
     pub is_overtaken: bool,
     /// See [`Fate::Dropped`].
     pub has_dropped_commits: bool,
+    /// The database file has come after it, and no connection has used the two together.
+    pub is_inherited: bool,
     blank_frame: Option<BlankFrame>,
     cursor: Option<Chain>,
     /// The wal-index's count of commits at the cursor, if that is known.
@@ -127,6 +129,7 @@ impl Wal {
 
     pub fn note_write(&mut self, has_shm: bool) {
         self.is_private = !has_shm;
+        self.is_inherited = false;
         self.is_used = true;
         self.search = None;
     }
@@ -144,6 +147,7 @@ impl Wal {
 
     /// SQLite writes the `-shm` with a system call only to clear or extend it.
     pub fn note_index_write(&mut self) {
+        self.is_inherited = false;
         self.blank_frame.iter_mut().for_each(BlankFrame::note_index_write);
         if self.is_used || self.count != Some(0) {
             self.count = None;
@@ -497,7 +501,7 @@ impl Wal {
         self.activity.has_closed_database &= !is_close || self.activity.has_rebuilt_index;
         self.explain_writes(pass)?;
         let has_checkpointed = self.has_checkpointed_since_read;
-        let was_unsaved = self.has_unsaved_commits;
+        let was_unsaved = self.has_unsaved_commits && !self.is_inherited;
         self.read(pass)?;
         let is_saved = self.index.backfilled >= self.index.frames();
         let is_plain_close = !self.has_leftover()? && is_close && is_saved && self.count.is_some();
@@ -506,7 +510,7 @@ impl Wal {
             || (!is_saved && self.file.as_ref().is_some_and(|file| file.has_writer()))
         {
             pass.state.end(Ending::WalLost);
-        } else if !is_plain_close && (has_checkpointed || self.is_used) {
+        } else if self.is_inherited || (!is_plain_close && (has_checkpointed || self.is_used)) {
             pass.state.miss();
         }
         Ok(())

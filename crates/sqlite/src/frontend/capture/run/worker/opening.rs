@@ -174,6 +174,9 @@ impl Worker {
             None if view.pages > 0 || self.context.is_blank.load(Ordering::SeqCst) => {}
             _ => return Ok(None),
         }
+        if self.context.predecessor().is_some_and(|predecessor| !predecessor.is_rebuilt) {
+            source.note_replacement()?;
+        }
         source.reader().was_used |= is_locked || self.context.source.sidecar("-shm").exists();
         self.source = Some(source);
         let mut queue = lock(&self.shared.queue);

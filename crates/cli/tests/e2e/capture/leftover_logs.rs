@@ -1,0 +1,108 @@
+//! A restore that replaces a database first, and only then deletes the log that a killed writer has left.
+
+use super::closing::unseen;
+use super::directories::confirm;
+use super::gate::Gated;
+use super::place::{Kind, Place};
+use super::programs::create;
+use super::site::{ROWS, insert, write_unclosed};
+use super::vacated::{LIVE, rename};
+use crate::content::stock_write;
+use crate::fixture::wait_for;
+use rusqlite::Connection;
+use std::fs;
+use std::time::Duration;
+
+const BACKUP: &str = "backup.db";
+const WAL_FILES: [&str; 2] = ["data/app.db-wal", "data/app.db-shm"];
+
+/// The ways in which the backup takes the place of the database.
+const RESTORES: [fn(&Place, &mut Gated); 3] = [
+    |place, _| rename(place, BACKUP, LIVE),
+    |place, gated| _ = unseen(gated, || fs::copy(place.path(BACKUP), place.path(LIVE))).expect("it can be copied"),
+    |place, gated| {
+        fs::remove_file(place.path(LIVE)).expect("it can be removed");
+        gated.capture.wait_for("was deleted or renamed");
+        fs::copy(place.path(BACKUP), place.path(LIVE)).expect("it can be copied");
+    },
+];
+
+/// The database has the row 1, and the backup 7. `backup_sql` may make their structures differ.
+fn start(mode: &str, backup_sql: &str) -> (Place, Gated) {
+    let place = Place::new(Kind::Folder);
+    for (file, row) in [(LIVE, 1), (BACKUP, 7), ("data/other.db", 9)] {
+        create(&place, file, row);
+        stock_write(&place.path(file), &format!("PRAGMA journal_mode = {mode}; CREATE TABLE u AS SELECT {row} AS n"));
+    }
+    stock_write(&place.path(BACKUP), backup_sql);
+    let gated = place.gated("URL data/");
+    (place, gated)
+}
+
+fn remove(place: &Place, names: &[&str]) {
+    names.iter().for_each(|name| fs::remove_file(place.path(name)).expect("it can be removed"));
+}
+
+#[track_caller]
+fn assert_backup_is_protected(place: &Place, gated: Gated, case: &str) {
+    confirm(&gated);
+    assert_eq!(place.restored("URL/app.db"), "7", "{case}");
+    wait_for("the verdict", || (place.run("db status data/ --check").status == 0).then_some(()));
+    gated.capture.stop();
+    assert_eq!(place.sql("URL data/", LIVE, ROWS).ok(), "7\n", "{case}");
+}
+
+/// Regression: the stream kept a mix of the backup and the old `-wal`, which the next start put in the backup's place.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_wal_can_be_deleted_after_the_file_is_replaced() {
+    for (number, restore) in RESTORES.into_iter().enumerate() {
+        for backup_sql in ["UPDATE u SET n = 8", "CREATE TABLE large AS SELECT randomblob(50000)"] {
+            let (place, mut gated) = start("WAL", backup_sql);
+            write_unclosed(&place.path(LIVE), &insert(2));
+            confirm(&gated);
+            restore(&place, &mut gated);
+            // Long enough for capture to read the two together.
+            std::thread::sleep(Duration::from_secs(1));
+            remove(&place, &WAL_FILES);
+            assert_backup_is_protected(&place, gated, &format!("{number} {backup_sql}"));
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn old_journal_can_be_deleted_after_the_file_is_replaced() {
+    for (number, restore) in RESTORES.into_iter().enumerate() {
+        let (place, mut gated) = start("DELETE", "UPDATE u SET n = 8");
+        let open = Connection::open(place.path(LIVE)).unwrap();
+        open.execute_batch("BEGIN; UPDATE t SET n = 2").and_then(|()| open.cache_flush()).unwrap();
+        let journal = place.path("data/app.db-journal");
+        let hot = fs::read(&journal).unwrap();
+        drop(open);
+        fs::write(&journal, hot).unwrap();
+        confirm(&gated);
+        restore(&place, &mut gated);
+        // Long enough for capture to read the two together.
+        std::thread::sleep(Duration::from_secs(1));
+        remove(&place, &["data/app.db-journal"]);
+        assert_backup_is_protected(&place, gated, &number.to_string());
+    }
+}
+
+/// Its commits are then the new file's own.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_that_the_new_file_has_used_must_not_be_deleted() {
+    let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+    write_unclosed(&place.path(LIVE), "UPDATE u SET n = 2");
+    confirm(&gated);
+    rename(&place, BACKUP, LIVE);
+    wait_for("the backup", || (place.restored("URL/app.db") == "7").then_some(()));
+    write_unclosed(&place.path(LIVE), &insert(8));
+    confirm(&gated);
+    remove(&place, &WAL_FILES);
+    stock_write(&place.path(LIVE), &insert(9));
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.restored("URL/app.db"), "7,8");
+}

@@ -35,6 +35,16 @@ fn with_open_tenant(flags: &str, mode: &str) -> (Place, Gated, Connection) {
     (place, gated, open)
 }
 
+/// The same in a process of its own. Another test's child could inherit a log here, and hide that it was closed.
+fn with_tenant_open_elsewhere(flags: &str, mode: &str) -> (Place, Gated, Session) {
+    let (place, gated) = with_tenant(flags);
+    let mut open = Session::python();
+    open.open("main", text(&place.path(TENANT))).expect("it opens");
+    open.all(&[&format!("PRAGMA journal_mode = {mode}"), &insert(2)]);
+    confirm(&gated);
+    (place, gated, open)
+}
+
 fn delete_files(place: &Place, suffixes: &[&str]) {
     for suffix in suffixes {
         fs::remove_file(place.path(&format!("{TENANT}{suffix}"))).expect("it exists");
@@ -315,22 +325,25 @@ fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
         ("", "WAL", folder, false, false),
     ];
     for (case, (flags, mode, delete, stays_open, is_replaced)) in cases.into_iter().enumerate() {
-        let (place, gated, open) = with_open_tenant(flags, mode);
-        let open = unseen(&gated, || {
-            open.execute_batch(&format!("BEGIN; PRAGMA user_version = 1; {}; COMMIT", insert(3))).unwrap();
-            let open = stays_open.then_some(open);
+        let (place, gated, mut open) = with_tenant_open_elsewhere(flags, mode);
+        unseen(&gated, || {
+            open.all(&["BEGIN", "PRAGMA user_version = 1", &insert(3), "COMMIT"]);
+            if !stays_open {
+                open.close("main");
+            }
             delete(&place);
             if is_replaced {
                 create(&place, TENANT, 7);
             }
-            open
         });
         confirm(&gated);
         let last = place.run("db restore --detached URL/tenant/a.db last.db --json").json()["commit"].as_u64().unwrap();
         let commit = last - u64::from(is_replaced);
         assert_eq!(place.restored(&format!("URL/tenant/a.db --commit {commit}")), "1,2,3", "case {case}");
         assert_eq!(place.restored("URL/tenant/a.db"), if is_replaced { "7" } else { "1,2,3" });
-        drop(open);
+        if stays_open {
+            open.close("main");
+        }
         confirm(&gated);
         assert!(!gated.capture.stop().contains("may lack"), "case {case}");
     }
@@ -340,12 +353,7 @@ fn commit_just_before_a_deletion_or_a_replacement_is_stored_and_confirmed() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn transaction_that_outlasts_the_deletion_of_its_database_is_stored() {
     for (mode, suffixes) in [("DELETE", &[""][..]), ("WAL", &["-wal", "-shm", ""])] {
-        let (place, gated) = with_tenant("");
-        // In a process of its own. Another test's child could inherit the journal here, and hide that it was closed.
-        let mut open = Session::python();
-        open.open("main", text(&place.path(TENANT))).unwrap();
-        open.all(&[&format!("PRAGMA journal_mode = {mode}"), &insert(2)]);
-        confirm(&gated);
+        let (place, gated, mut open) = with_tenant_open_elsewhere("", mode);
         open.all(&["BEGIN", &insert(3)]);
         confirm(&gated);
         unseen(&gated, || {

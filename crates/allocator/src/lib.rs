@@ -59,6 +59,13 @@ pub fn release_large_blocks() {
     }
 }
 
+/// Gives mimalloc's free pages back to the system. It does so by itself only during later allocations, so an idle
+/// process would keep its peak.
+pub fn release_free_pages() {
+    // SAFETY: the call has no precondition, and frees no block that is in use.
+    unsafe { mi::mi_collect(true) }
+}
+
 // SAFETY: callers pass a block's own layout, so every block goes back to the allocator that it came from.
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {

@@ -69,7 +69,13 @@ pub(crate) struct Captures {
 
 impl Captures {
     /// Follows the members until [`Self::close`]. `alarms` is the other end of the launcher's.
-    pub fn follow(ready: Ready, launcher: Launcher, links: Links, alarms: Receiver<()>) -> Result<Arc<Self>> {
+    pub fn follow(
+        ready: Ready,
+        launcher: Launcher,
+        links: Links,
+        alarms: Receiver<()>,
+        release_memory: Option<fn()>,
+    ) -> Result<Arc<Self>> {
         let retention = launcher.setup.retention;
         if let Some(tree) = &ready.tree {
             launcher.registry.root.get_or_init(|| Root::at(&tree.root));
@@ -106,7 +112,7 @@ impl Captures {
             .map_err(Error::no_thread)?;
         std::thread::Builder::new()
             .name("reports".into())
-            .spawn(move || reporter.follow_streams())
+            .spawn(move || reporter.follow_streams(release_memory))
             .map_err(Error::no_thread)?;
         Ok(captures)
     }
@@ -255,7 +261,7 @@ impl Captures {
 
     /// Records the end of first uploads. In a directory it also reports the databases, and notices another machine's
     /// start while no response asks for that.
-    fn follow_streams(&self) {
+    fn follow_streams(&self, release_memory: Option<fn()>) {
         self.record_for(FIRST_REPORT);
         while self.report() {
             *self.asked_at.locked() = Some(Instant::now());
@@ -276,6 +282,7 @@ impl Captures {
             self.record_transfers();
             // For its warning.
             drop(self.links.check());
+            release_memory.into_iter().for_each(|release| release());
             self.await_next_report();
         }
     }

@@ -41,6 +41,8 @@ pub struct Config {
     pub gate: GateConfig,
     /// Where `/metrics` and `/healthz` are served.
     pub metrics: Option<SocketAddr>,
+    /// Gives the allocator's free memory back to the system. It is called every few seconds.
+    pub release_memory: Option<fn()>,
     /// For each database.
     pub options: Options,
 }

@@ -29,6 +29,8 @@ const LAST_CLOSE_MS: u64 = 1_000;
 const RECHECK_MS: u64 = 5_000;
 /// Each of 1,000 sleeping databases is checked about once a minute.
 const CHECKS_PER_TICK: usize = 4;
+/// A few are checked once a second, as often as a database that is awake.
+const CHECK_TURNS_MIN: usize = CHECKS_PER_TICK * (1_000 / TICK_MS as usize);
 
 struct Stop {
     at_ms: u64,
@@ -331,7 +333,7 @@ impl<H: Clone> Machine<H> {
         }
         // Sleeping members take turns, so that the cost does not grow with their number.
         let next = self.check_turn + CHECKS_PER_TICK;
-        self.check_turn = if next < self.asleep.len() { next } else { 0 };
+        self.check_turn = if next < self.asleep.len().max(CHECK_TURNS_MIN) { next } else { 0 };
         let checked = self.asleep.iter().skip(self.check_turn).take(CHECKS_PER_TICK);
         checked.map(|file| Output::CheckSleep(self.members[file].clone())).collect()
     }

@@ -97,7 +97,7 @@ pub fn run(supervisor: &Supervisor, config: &Config, catalog: &(dyn Catalog + Sy
         stop_program: Box::new(move || drop(stopped.send(End::CaptureStopped))),
     };
     let captures = match start::run(config, catalog, &launcher, checked) {
-        Ok(ready) => Captures::follow(ready, launcher, links, alarms)?,
+        Ok(ready) => Captures::follow(ready, launcher, links, alarms, config.release_memory)?,
         Err(error) => {
             // The failed start is the error to report.
             let databases = launcher.registry.databases.locked();

@@ -36,6 +36,7 @@ pub fn run(
     config.files = files;
     config.command = command.to_vec();
     config.options = Options { report: report::printer(arguments.quiet), ..options };
+    config.release_memory = Some(highwater_allocator::release_free_pages);
     arguments.configure(&mut config);
     let catalog = catalog::Stores::new(&config);
     let ending = highwater_protect::run(supervisor, &config, &catalog).map_err(failure)?;

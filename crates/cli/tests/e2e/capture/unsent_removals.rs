@@ -131,7 +131,7 @@ fn deletion_that_only_a_start_finds_waits_for_the_archive() {
         // Long enough for an upload that does not wait, and too short for the archive's.
         std::thread::sleep(Duration::from_secs(2));
         assert_eq!(place.restored("URL/app.db"), "1", "{has_archive} {arguments}");
-        place.control_bucket(serde_json::json!({ "bytes_per_second": 0 }));
+        place.control_bucket(serde_json::json!({ "bytes_per_second": 1_000_000_000 }));
         confirm(&gated);
         assert_eq!([place.restored("URL/app.db"), place.restored("URL/archive.db")], ["7", "1"]);
     }

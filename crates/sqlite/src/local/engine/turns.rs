@@ -60,6 +60,38 @@ mod tests {
     }
 
     #[test]
+    fn no_replacement_is_sent_before_a_later_turn_has_ended_and_none_waits_for_good() {
+        const STEPS: u32 = 8;
+        // Each step logs an ordinary commit or a replacement, sends what it may, or ends the wait of a turn.
+        for steps in 0..4_u32.pow(STEPS) {
+            let mut turns = Turns { file_lsn: 1, ..Turns::default() };
+            let (mut last_lsn, mut sent_lsn, mut is_waiting) = (1, 0, false);
+            let (mut uncovered, mut covered) = (Vec::new(), Vec::new());
+            let chosen = (0..STEPS).map(|place| steps / 4_u32.pow(place) % 4);
+            for step in chosen.chain([3, 2].repeat(3)) {
+                last_lsn += u64::from(step < 2);
+                if step == 1 {
+                    turns.request(last_lsn);
+                    uncovered.push(last_lsn);
+                }
+                if turns.take_due(sent_lsn) {
+                    assert!(!is_waiting, "{steps}: a turn was prolonged");
+                    is_waiting = true;
+                    covered.append(&mut uncovered);
+                }
+                if step == 2 {
+                    sent_lsn = sent_lsn.max(turns.sendable_lsn(is_waiting).min(last_lsn));
+                } else if step == 3 {
+                    is_waiting = false;
+                    covered.clear();
+                }
+                assert!(uncovered.iter().chain(&covered).all(|lsn| *lsn > sent_lsn), "{steps}");
+            }
+            assert_eq!(sent_lsn, last_lsn, "{steps}");
+        }
+    }
+
+    #[test]
     fn turn_follows_the_first_upload_even_if_a_start_has_logged_both() {
         for file_lsn in [1, 2] {
             let mut turns = Turns::default();

@@ -210,14 +210,20 @@ impl Queue {
 
     /// Whether every commit is logged, and no other can appear without a further write to the application's files.
     pub fn is_complete(&mut self) -> bool {
-        let Some(source) = self.source.clone() else { return false };
-        let is_quiet = || source.reader().is_busy().is_ok_and(|is_busy| !is_busy);
         // A running transaction may have written its commit already, and publishes it without a write. So the poll
         // between the two tests sees what a writer published before it unlocked.
         self.poll(Depth::Quick);
-        let was_quiet = is_quiet();
-        let evidence = self.poll(Depth::Thorough);
-        was_quiet && is_quiet() && evidence == Evidence::Explained && self.machine.is_at_rest()
+        let was_quiet = self.is_quiet();
+        self.is_unchanged() && was_quiet
+    }
+
+    /// The same, except that it can miss a transaction which ends during the call.
+    pub fn is_unchanged(&mut self) -> bool {
+        self.poll(Depth::Thorough) == Evidence::Explained && self.is_quiet() && self.machine.is_at_rest()
+    }
+
+    fn is_quiet(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.reader().is_busy().is_ok_and(|is_busy| !is_busy))
     }
 }
 

@@ -81,7 +81,9 @@ impl Capture {
         if let Some(mirror) = self.shared.mirror.get() {
             mirror.replication.watch(true);
         }
-        self.is_settled(&mut lock(&self.shared.queue))
+        // Its files are watched, so a commit during this check wakes it.
+        let is_unchanged = lock(&self.shared.queue).is_unchanged();
+        is_unchanged && self.is_healthy() && self.has_sent_all()
     }
 
     /// Starts the threads again, if it sleeps.
@@ -133,13 +135,21 @@ impl Capture {
 
     fn is_settled(&self, queue: &mut Queue) -> bool {
         // Only a complete queue keeps the mirror from getting further commits, so that comes first.
-        self.has_no_local_work(queue) && self.shared.mirror.get().is_some_and(|it| it.engine.pending_bytes() == 0)
+        self.has_no_local_work(queue) && self.has_sent_all()
+    }
+
+    fn has_sent_all(&self) -> bool {
+        self.shared.mirror.get().is_some_and(|mirror| mirror.engine.pending_bytes() == 0)
     }
 
     fn has_no_local_work(&self, queue: &mut Queue) -> bool {
+        queue.is_complete() && self.is_healthy()
+    }
+
+    /// Whether nothing is wrong with its mirror, and no command waits for it.
+    fn is_healthy(&self) -> bool {
         let Some(mirror) = self.shared.mirror.get() else { return false };
-        queue.is_complete()
-            && mirror.require_running().is_ok()
+        mirror.require_running().is_ok()
             && mirror.replication.trouble().is_empty()
             && mirror.owner.lasting_failure().is_none()
             && !self.context.flush_request().exists()

@@ -106,3 +106,37 @@ fn wal_that_the_new_file_has_used_must_not_be_deleted() {
     gated.capture.ends(1, "file_replaced");
     assert_eq!(place.restored("URL/app.db"), "7,8");
 }
+
+/// Regression: that `-wal` passed for a connection's, so the program was stopped and the next start undid the restore.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn backup_can_bring_its_own_wal_before_its_database() {
+    type Transfer = fn(&Place, &str, &str);
+    let copy: Transfer = |place, from, to| _ = fs::copy(place.path(from), place.path(to)).expect("it can be copied");
+    for (transfer, pause_ms) in [(copy, 0), (copy, 700), (rename, 700)] {
+        let (place, gated) = start("WAL", "UPDATE t SET n = 6");
+        write_unclosed(&place.path(BACKUP), "UPDATE t SET n = 7");
+        write_unclosed(&place.path(LIVE), &insert(2));
+        confirm(&gated);
+        remove(&place, &WAL_FILES);
+        for suffix in ["-wal", "-shm"] {
+            transfer(&place, &format!("{BACKUP}{suffix}"), &format!("{LIVE}{suffix}"));
+        }
+        std::thread::sleep(Duration::from_millis(pause_ms));
+        transfer(&place, BACKUP, LIVE);
+        assert_backup_is_protected(&place, gated, &pause_ms.to_string());
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn connection_that_stays_open_without_the_deleted_wal_is_stopped() {
+    let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+    write_unclosed(&place.path(LIVE), &insert(2));
+    confirm(&gated);
+    remove(&place, &WAL_FILES);
+    let open = Connection::open(place.path(LIVE)).unwrap();
+    open.execute_batch(&insert(3)).unwrap();
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.restored("URL/app.db"), "1,2");
+}

@@ -4,23 +4,57 @@ use super::mark::Mark;
 use super::reader::{Last, Reader};
 use super::state::{Changes, Ending};
 use super::successor::Successor;
+use crate::frontend::capture::platform::os::{Access, EXCLUSIVE};
 use crate::frontend::capture::platform::{Event, Part};
 use std::io;
+
+/// A `-wal` that was created after the end. A restore that copies its backup's closes that before it writes the database
+/// file. A connection does not, and it locks and closes that file too.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum NextWal {
+    Missing,
+    Idle,
+    BeingWritten,
+}
+
+impl NextWal {
+    fn after(self, event: &Event) -> Self {
+        match (self, event) {
+            (_, Event::Created(Part::Wal)) | (Self::BeingWritten, Event::Closed(Part::Wal)) => Self::Idle,
+            (Self::Idle, Event::Written(Part::Wal)) => Self::BeingWritten,
+            _ => self,
+        }
+    }
+}
 
 impl Reader {
     /// A careful restore deletes the `-wal` of a closed database, and then replaces the file.
     pub(super) fn apply_after_end(&mut self, event: Event) -> io::Result<()> {
         match event {
             Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.is_wal_open()?),
-            Event::Created(Part::Wal | Part::Journal) => self.was_reopened = true,
-            Event::Written(Part::Database)
-                if !self.was_reopened && matches!(self.last, Last::WalRemoved | Last::Closed) =>
-            {
+            Event::Created(Part::Journal) => self.was_reopened = true,
+            Event::Written(Part::Database) if !self.was_reopened && self.is_copy_after_end()? => {
                 self.state.end(Ending::Overwritten { was_open: self.is_wal_open()? });
             }
-            _ => {}
+            Event::Written(Part::Database) | Event::Closed(Part::Database) => {
+                self.was_reopened |= self.next_wal != NextWal::Missing;
+            }
+            _ => self.next_wal = self.next_wal.after(&event),
         }
         self.follow_logs(event)
+    }
+
+    /// Whether the write that is being reported is no connection's.
+    fn is_copy_after_end(&self) -> io::Result<bool> {
+        Ok(match self.next_wal {
+            NextWal::Missing => matches!(self.last, Last::WalRemoved | Last::Closed),
+            NextWal::Idle => !self.has_next_connection()?,
+            NextWal::BeingWritten => false,
+        })
+    }
+
+    fn has_next_connection(&self) -> io::Result<bool> {
+        Ok(self.next_wal != NextWal::Missing && self.database.other_lock(EXCLUSIVE)? != Access::Unlocked)
     }
 
     /// Keeps the rest up to date, or drops it if a log or a write may not be this database's.
@@ -52,7 +86,8 @@ impl Reader {
     /// Whether the `-wal` was deleted from a database that has been closed ever since.
     pub fn awaits_replacement(&self) -> bool {
         // A descriptor alone is no connection, since a child inherits it. A commit through it sets `was_reopened`.
-        let is_attached = self.wals().any(|wal| wal.is_attached().unwrap_or(true));
+        let is_attached =
+            self.wals().any(|wal| wal.is_attached().unwrap_or(true)) || self.has_next_connection().unwrap_or(true);
         self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !self.has_dropped_commits && !is_attached
     }
 

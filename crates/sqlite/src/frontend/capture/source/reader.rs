@@ -3,6 +3,7 @@
 //! SQLite writes the database file only while a log covers those pages. So the order of the events shows which log
 //! explains each write, and any other write costs a comparison of the whole file.
 
+use super::ending::NextWal;
 use super::frames::Span;
 use super::journal::Journal;
 use super::mark::Mark;
@@ -100,6 +101,7 @@ pub(crate) struct Reader {
     pub was_used: bool,
     /// A connection has followed the end.
     pub(super) was_reopened: bool,
+    pub(super) next_wal: NextWal,
     /// SQLite's recovery has taken commits from the file, which has ended the capture.
     pub has_dropped_commits: bool,
     /// The last file that has taken the name. Later events are that file's.
@@ -150,6 +152,7 @@ impl Reader {
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
             was_reopened: false,
+            next_wal: NextWal::Missing,
             has_dropped_commits: false,
             successor: None,
             mark_at_departure: None,

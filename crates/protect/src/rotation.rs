@@ -53,8 +53,9 @@ enum Upload {
     Unsent(u64),
     /// The file has no commit or cannot be captured, which no wait changes.
     Stuck,
-    /// The file is replicated, but not a later commit that replaces its rows. With the bytes that are left to send.
-    Rewritten(u64),
+    /// The file is replicated, but not a later commit that replaces its rows. With the bytes that are left to send, if those
+    /// may hold another database's rows.
+    Rewritten(Option<u64>),
     Replicated,
 }
 
@@ -183,7 +184,7 @@ impl Order {
         let arrivals =
             awaited.into_iter().flatten().flatten().filter(|it| self.arrivals.contains(*it)).filter(is_first);
         let older = self.older_than(name).filter(|_| which == Awaited::All).map(|name| match upload(name) {
-            Upload::Rewritten(bytes) => Upload::Unsent(bytes),
+            Upload::Rewritten(Some(bytes)) => Upload::Unsent(bytes),
             other => other,
         });
         let arrived = arrivals.map(|name| upload(name)).chain(older);
@@ -208,8 +209,8 @@ impl<M: Captured> Members<M> {
             None => Upload::Missing,
             // The file that has taken its name has yet to join.
             Some(capture) if capture.is_file_replicated() && !capture.is_superseded() => {
-                let unsent_bytes = capture.is_replacing_rows().then(|| capture.health().pending_bytes);
-                unsent_bytes.map_or(Upload::Replicated, Upload::Rewritten)
+                let Some(replacement) = capture.unsent_replacement() else { return Upload::Replicated };
+                Upload::Rewritten(replacement.may_have_gain.then(|| capture.health().pending_bytes))
             }
             Some(capture) => {
                 let health = capture.health();
@@ -246,12 +247,6 @@ struct State {
 }
 
 impl State {
-    fn join(&mut self, name: &str, is_replacement: bool) {
-        self.order.join(name, is_replacement);
-        // Its own commits may wait now, so that only the order keeps two from waiting for each other.
-        self.precedences.retain(|it| it.member != name);
-    }
-
     /// Notes the ages of the replacements that have just joined, and the commits that they must follow.
     fn place_replacements<M: Captured>(&mut self, members: &Members<M>) {
         let Order { replacements, ages, .. } = &mut self.order;
@@ -265,12 +260,14 @@ impl State {
             age.last_event = self.last_events.get(name).copied().unwrap_or(0);
         }
         // A database that the command line names has no path in the directory.
-        let is_other = |name: &String| !self.order.ages.contains_key(name) && !name.is_empty();
-        // Arrivals too, because the rows may have come into one after its first commit.
-        for (name, member) in members.0.iter().filter(|(name, _)| is_other(name)) {
+        for (name, member) in members.0.iter().filter(|(name, _)| !name.is_empty()) {
+            // All its commits wait, so that only the ages keep two from waiting for each other.
+            if self.order.ages.contains_key(name) && !member.capture().is_file_replicated() {
+                continue;
+            }
             let Some(commits) = member.capture().earlier_commits() else { continue };
             let awaited = self.order.chain(name);
-            let replacements = joined.iter().filter(|it| !awaited.contains(it)).cloned().collect();
+            let replacements = joined.iter().filter(|it| *it != name && !awaited.contains(it)).cloned().collect();
             self.precedences.push(Precedence { member: name.clone(), commits, replacements });
         }
     }
@@ -311,7 +308,10 @@ impl Rotations {
 
     /// Must precede the start of its capture, and [`Self::settle`] must follow.
     pub fn note_join(&self, name: &str, is_replacement: bool) {
-        self.0.locked().join(name, is_replacement);
+        let state = &mut *self.0.locked();
+        state.order.join(name, is_replacement);
+        // Those were the commits of another capture.
+        state.precedences.retain(|it| it.member != name);
     }
 
     /// Makes a replacement that has just joined wait for all that other databases have had before it.
@@ -332,7 +332,7 @@ impl Rotations {
         for (name, age) in std::mem::take(&mut state.unexamined) {
             // Its stream has its file, even if no examination has seen that.
             state.order.arrivals.remove(&name);
-            state.join(&name, true);
+            state.order.join(&name, true);
             state.order.ages.insert(name, age);
         }
     }
@@ -379,13 +379,19 @@ impl Rotations {
         if unexamined.contains_key(name) {
             return Some(0);
         }
-        // A member that has left may be about to join again, with a copy.
+        // First, because an older replacement that is sent in between would let the commits behind it pass.
+        let ordered = order.awaited_bytes(name, which, |name| members.upload(name));
         let unsent = |it: &mut Precedence| {
-            members.0.get(&it.member).map_or(Some(0), |member| member.capture().bytes_until(&mut it.commits))
+            // A member that has left may be about to join again, with a copy.
+            let Some(capture) = members.0.get(&it.member).map(|member| member.capture()) else { return Some(0) };
+            // That may wait for this one, so the ages decide, but only once an examination has noted its own.
+            let is_at_own_turn = order.ages.contains_key(&it.member)
+                && capture.unsent_replacement().is_some_and(|replacement| replacement.is_next);
+            if is_at_own_turn { None } else { capture.bytes_until(&mut it.commits) }
         };
         let precedes = |it: &&mut Precedence| which == Awaited::All && it.replacements.contains(name);
         let earlier = precedences.iter_mut().filter(precedes).filter_map(unsent);
-        earlier.chain(order.awaited_bytes(name, which, |name| members.upload(name))).reduce(u64::saturating_add)
+        earlier.chain(ordered).reduce(u64::saturating_add)
     }
 }
 

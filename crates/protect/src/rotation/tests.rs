@@ -33,15 +33,15 @@ fn replacement_follows_a_renamed_arrival_but_no_later_or_stuck_one() {
 
 #[test]
 fn commit_that_replaces_rows_is_awaited_for_its_age_and_not_as_a_first_upload() {
-    for (age, awaited) in [(1, Some(5)), (3, None)] {
+    for (age, gained, awaited) in [(1, Some(5), Some(5)), (3, Some(5), None), (1, None, None)] {
         let mut order = Order::default();
         order.join("app", true);
         order.join("other", false);
         order.ages.insert("app".to_owned(), Age { changed_at: (2, 0), ..Age::default() });
         order.settle(|_| Upload::Unsent(1));
         order.ages.insert("other".to_owned(), Age { changed_at: (age, 0), ..Age::default() });
-        order.settle(|_| Upload::Rewritten(5));
-        assert_eq!(order.awaited_bytes("app", Awaited::All, |_| Upload::Rewritten(5)), awaited);
+        order.settle(|_| Upload::Rewritten(gained));
+        assert_eq!(order.awaited_bytes("app", Awaited::All, |_| Upload::Rewritten(gained)), awaited);
     }
 }
 

@@ -1,19 +1,22 @@
 //! A program that archives its rows in another database and then removes them, before the archive is replicated.
 
+use super::closing::unseen;
 use super::directories::confirm;
-use super::gate::{Gated, respond};
+use super::gate::{Gated, line, respond};
 use super::place::{Kind, Place};
 use super::programs::create;
-use super::site::insert;
+use super::site::{insert, write_unclosed};
 use super::unsent_rotations::{ARCHIVE, assert_waits_for_refused_archive};
 use super::vacated::LIVE;
 use crate::content::stock_write;
 use crate::fixture::wait_for;
 use std::fs;
 use std::io::Write as _;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 const TEMPLATE: &str = "template.db";
+const DELETE_SOME: &str = "BEGIN; DELETE FROM large WHERE id <= 6; UPDATE t SET n = 7; COMMIT";
 const LARGE_TABLE: &str = "CREATE TABLE large AS WITH RECURSIVE ids(id) AS \
     (SELECT 1 UNION ALL SELECT id + 1 FROM ids WHERE id < 12) SELECT id, randomblob(200000) FROM ids";
 
@@ -58,7 +61,7 @@ fn large_deletion_waits_for_the_archive() {
     ] {
         let place = with_large_database(mode, has_archive);
         let gated = run_and_archive(&place, arguments);
-        stock_write(&place.path(LIVE), "BEGIN; DELETE FROM large WHERE id <= 6; UPDATE t SET n = 7; COMMIT");
+        stock_write(&place.path(LIVE), DELETE_SOME);
         assert_waits_for_refused_archive(&place, &gated, "1", &format!("{mode} {has_archive} {arguments}"));
     }
 }
@@ -79,7 +82,7 @@ fn deletion_in_small_commits_waits_for_the_archive_once_it_is_large() {
 fn second_deletion_waits_for_its_own_archive() {
     let place = with_large_database("WAL", true);
     let gated = run_and_archive(&place, "URL data/");
-    stock_write(&place.path(LIVE), "BEGIN; DELETE FROM large WHERE id <= 6; UPDATE t SET n = 7; COMMIT");
+    stock_write(&place.path(LIVE), DELETE_SOME);
     let _held = respond(&gated);
     // Long enough for the first turn to be placed.
     std::thread::sleep(Duration::from_secs(1));
@@ -88,6 +91,76 @@ fn second_deletion_waits_for_its_own_archive() {
     place.control_bucket(serde_json::json!({ "denied_part": "later" }));
     wait_for("the first deletion", || (place.restored("URL/app.db") != "1").then_some(()));
     assert_eq!(place.restored("URL/app.db"), "7");
+}
+
+/// The archive has a large table of its own, and small requests reach the server while large ones are held.
+fn with_large_archive() -> (Place, Gated) {
+    let place = Place::new(Kind::Server);
+    for (file, row) in [(LIVE, 1), (ARCHIVE, 9)] {
+        create(&place, file, row);
+        stock_write(&place.path(file), &format!("PRAGMA journal_mode = WAL; {LARGE_TABLE}"));
+    }
+    place.run("protect URL data/ -- true").ok();
+    let gated = place.gated("URL data/");
+    confirm(&gated);
+    place.link.holds_uploads.store(true, SeqCst);
+    (place, gated)
+}
+
+/// Regression: the archive's own turn made the deletion forget the rows that the archive had gained.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deletion_waits_for_an_archive_that_is_pruned_before_or_afterwards() {
+    let gain = (ARCHIVE, "UPDATE t SET n = 1; CREATE TABLE moved AS SELECT randomblob(1500000)");
+    let (prune, delete) = ((ARCHIVE, DELETE_SOME), (LIVE, DELETE_SOME));
+    for (number, steps) in [[gain, delete, prune], [prune, gain, delete]].into_iter().enumerate() {
+        let (place, gated) = with_large_archive();
+        for (file, sql) in steps {
+            write_unclosed(&place.path(file), &format!("PRAGMA secure_delete = OFF; {sql}"));
+        }
+        let client = respond(&gated);
+        // Long enough for an upload that does not wait.
+        std::thread::sleep(Duration::from_millis(1_500));
+        assert_eq!(place.restored("URL/app.db"), "1", "{number}");
+        place.link.holds_uploads.store(false, SeqCst);
+        assert_eq!(line(&client), Ok("saved\n".to_owned()));
+        assert_eq!(place.restored("URL/app.db"), "7");
+    }
+}
+
+/// Regression: tenants that deleted large rows at the same time were sent one after the other.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn deletion_waits_for_no_other_deletion() {
+    let place = with_large_database("WAL", true);
+    stock_write(&place.path(ARCHIVE), &format!("PRAGMA journal_mode = WAL; {LARGE_TABLE}"));
+    let mut gated = place.gated("URL data/");
+    confirm(&gated);
+    place.control_bucket(serde_json::json!({ "denied_part": "archive.db" }));
+    let delete = |file| write_unclosed(&place.path(file), &format!("PRAGMA secure_delete = OFF; {DELETE_SOME}"));
+    delete(ARCHIVE);
+    gated.capture.wait_for("lack a permission");
+    delete(LIVE);
+    wait_for("the second deletion", || (place.restored("URL/app.db") == "7").then_some(()));
+}
+
+/// Regression: the deletion waited out the timeout for an archive that was fenced, and then advised a push.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn takeover_ends_the_wait_of_a_deletion() {
+    let place = with_large_database("WAL", true);
+    let mut gated = run_and_archive(&place, "URL data/ --timeout-s 300");
+    stock_write(&place.path(LIVE), DELETE_SOME);
+    let _held = respond(&gated);
+    gated.capture.wait_for("lack a permission");
+    // Long enough for its turn to be placed.
+    std::thread::sleep(Duration::from_secs(1));
+    unseen(&gated, || {
+        place.control_bucket(serde_json::json!({ "denied_part": null }));
+        place.run("protect URL other/ -- true").ok();
+    });
+    assert!(!gated.capture.ends(100, "fenced").contains("db push"));
+    assert_eq!(place.restored("URL/app.db"), "1");
 }
 
 /// Regression: SQLite's backup is a transaction like any other.

@@ -3,6 +3,7 @@
 use super::context::{CaptureError, Context, Options};
 use super::mirror::Mirror;
 use super::mirror::state::State;
+use super::mirror::turn::UnsentReplacement;
 use super::platform::Handle;
 use super::platform::os::Identity;
 use super::run::handle::Capture;
@@ -319,10 +320,10 @@ impl Capture {
         self.shared.mirror.get().is_some_and(Mirror::is_file_sent)
     }
 
-    /// Whether its stream lacks a commit that replaces rows of that file.
+    /// A commit that replaces rows of that file, if its stream lacks one.
     #[must_use]
-    pub fn is_replacing_rows(&self) -> bool {
-        self.shared.mirror.get().is_some_and(Mirror::has_unsent_replacement)
+    pub fn unsent_replacement(&self) -> Option<UnsentReplacement> {
+        self.shared.mirror.get()?.unsent_replacement()
     }
 }
 

@@ -63,6 +63,7 @@ pub use folder::UnusedFolder;
 pub use gaps::Gap;
 pub use health::{Condition, Health};
 pub use mirror::history::recode_history;
+pub use mirror::turn::UnsentReplacement;
 pub use offline::{
     awaits_first_upload, differing_pages, explain_stop, is_open, log_changes, mirror_of, move_to_extension, source_of,
 };

@@ -7,6 +7,8 @@
 pub(crate) struct Turns {
     /// The commit with which the current file was first logged in this run.
     pub file_lsn: u64,
+    /// The last commit that may have brought another database's rows.
+    pub gain_lsn: u64,
     /// The commit that has taken the last turn, or 0.
     taken_lsn: u64,
     /// The first commit that needs a later one.
@@ -39,8 +41,8 @@ impl Turns {
         if is_waiting { self.taken_lsn.saturating_sub(1) } else { self.next_lsn.map_or(u64::MAX, |lsn| lsn - 1) }
     }
 
-    pub fn has_unsent_replacement(self, acknowledged_lsn: u64) -> bool {
-        self.next_lsn.is_some() || acknowledged_lsn < self.taken_lsn
+    pub fn first_unsent_replacement(self, acknowledged_lsn: u64) -> Option<u64> {
+        Some(self.taken_lsn).filter(|lsn| *lsn > acknowledged_lsn).or(self.next_lsn)
     }
 }
 
@@ -54,9 +56,9 @@ mod tests {
         assert!(turns.request(5) && turns.take_due(2) && !turns.request(5));
         assert!(turns.request(7) && !turns.request(9) && !turns.take_due(4));
         assert_eq!([true, false].map(|is_waiting| turns.sendable_lsn(is_waiting)), [4, 6]);
-        assert!(turns.has_unsent_replacement(5) && turns.take_due(5));
+        assert!(turns.first_unsent_replacement(5) == Some(7) && turns.take_due(5));
         assert_eq!([true, false].map(|is_waiting| turns.sendable_lsn(is_waiting)), [6, u64::MAX]);
-        assert!(turns.has_unsent_replacement(6) && !turns.has_unsent_replacement(7));
+        assert_eq!([6, 7].map(|lsn| turns.first_unsent_replacement(lsn)), [Some(7), None]);
     }
 
     #[test]
@@ -107,7 +109,7 @@ mod tests {
             let mut turns = Turns::default();
             assert!(turns.request(4) && turns.take_due(u64::from(is_taken)) == is_taken);
             turns.forget_after(3);
-            assert!(!turns.has_unsent_replacement(3) && turns.sendable_lsn(false) == u64::MAX);
+            assert!(turns.first_unsent_replacement(3).is_none() && turns.sendable_lsn(false) == u64::MAX);
         }
     }
 }

@@ -2,6 +2,8 @@
 
 /// An archive of less takes about one request, as the commit does. Ordering those would slow ordinary writes down.
 const MANY_ROWS_BYTES: u64 = 1 << 20;
+/// What a deletion writes at most besides the pages that it frees, if its rows are adjacent.
+const DELETION_BYTES: u64 = 64 << 10;
 
 /// The sizes of one commit.
 #[derive(Debug, Clone, Copy)]
@@ -38,10 +40,17 @@ impl Contents {
         self.discarded_bytes(change) > self.used_bytes / 2
     }
 
-    /// A smaller share of rewritten pages does not count, because an insert into an archive rewrites its indexes too.
     pub fn loses_many_rows(self, change: Change) -> bool {
-        let is_replaced = self.is_mostly_discarded(change) && self.discarded_bytes(change) >= MANY_ROWS_BYTES;
+        // An insert into an archive rewrites its indexes too.
+        let is_insert = change.used_bytes > self.used_bytes && !self.is_mostly_discarded(change);
+        let is_replaced = !is_insert && self.discarded_bytes(change) >= MANY_ROWS_BYTES;
         is_replaced || self.peak_bytes.saturating_sub(change.used_bytes) >= MANY_ROWS_BYTES
+    }
+
+    /// A plain deletion makes no database an archive, so the deletions of others need not wait for it.
+    pub fn may_gain_rows(self, change: Change) -> bool {
+        let Some(freed_bytes) = self.used_bytes.checked_sub(change.used_bytes) else { return true };
+        change.written_bytes >= change.used_bytes.min(freed_bytes + DELETION_BYTES)
     }
 
     pub fn after(self, change: Change) -> Self {
@@ -61,18 +70,23 @@ mod tests {
     }
 
     #[test]
-    fn only_freeing_much_or_rewriting_most_loses_many_rows() {
+    fn sizes_tell_whether_a_commit_loses_many_rows_and_may_gain_some() {
         for (what, before_kib, change, expected) in [
-            ("an insert", 9_000, change(9_004, 12), false),
-            ("an import", 9_000, change(90_000, 81_100), false),
-            ("an import with an index", 9_000, change(90_000, 84_000), false),
-            ("a small deletion", 9_000, change(8_000, 12), false),
-            ("a large deletion", 900_000, change(898_976, 12), true),
-            ("a restore of the same size", 9_000, change(9_000, 9_000), true),
-            ("a restore of a larger database", 9_000, change(90_000, 90_000), true),
-            ("a rewrite of a small database", 1_000, change(1_000, 1_000), false),
+            ("an update", 9_000, change(9_000, 12), (false, false)),
+            ("an insert", 9_000, change(9_004, 12), (false, true)),
+            ("an import", 9_000, change(90_000, 81_100), (false, true)),
+            ("an import with an index", 9_000, change(90_000, 84_000), (false, true)),
+            ("a small deletion", 9_000, change(8_000, 12), (false, false)),
+            ("a large deletion", 900_000, change(898_976, 12), (true, false)),
+            ("the same with secure_delete", 900_000, change(898_976, 1_036), (true, false)),
+            ("a scattered deletion", 9_000, change(9_000, 3_200), (true, true)),
+            ("a restore of a smaller database", 9_000, change(8, 8), (true, true)),
+            ("a restore of the same size", 9_000, change(9_000, 9_000), (true, true)),
+            ("a restore of a larger database", 9_000, change(90_000, 90_000), (true, true)),
+            ("a rewrite of a small database", 1_000, change(1_000, 1_000), (false, true)),
         ] {
-            assert_eq!(Contents::of(before_kib * KIB).loses_many_rows(change), expected, "{what}");
+            let contents = Contents::of(before_kib * KIB);
+            assert_eq!((contents.loses_many_rows(change), contents.may_gain_rows(change)), expected, "{what}");
         }
     }
 

@@ -7,7 +7,7 @@ pub(super) mod own;
 pub(super) mod spare;
 pub(super) mod stage;
 pub(super) mod state;
-mod turn;
+pub(super) mod turn;
 
 use super::access;
 use super::advice;

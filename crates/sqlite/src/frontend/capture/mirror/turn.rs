@@ -13,6 +13,16 @@ use crate::sys::guard::lock;
 use std::io;
 use std::sync::{Arc, MutexGuard};
 
+/// The first commit of a database that replaces rows, and that its stream lacks.
+#[derive(Debug, Clone, Copy)]
+#[non_exhaustive]
+pub struct UnsentReplacement {
+    /// The stream has every commit before it.
+    pub is_next: bool,
+    /// It or another unsent commit may have brought the rows of another database.
+    pub may_have_gain: bool,
+}
+
 impl Mirror {
     /// Sends a commit after this one only while the guard awaits nothing. A mirror keeps its first guard.
     pub fn send_in_turn(&self, guard: Arc<dyn ReplacementGuard>, commit: u64) {
@@ -29,17 +39,33 @@ impl Mirror {
         self.engine.progress().acknowledged_lsn >= self.turns().file_lsn
     }
 
-    pub fn has_unsent_replacement(&self) -> bool {
+    pub fn unsent_replacement(&self) -> Option<UnsentReplacement> {
         let acknowledged_lsn = self.engine.progress().acknowledged_lsn;
-        self.turns().has_unsent_replacement(acknowledged_lsn)
+        let turns = *self.turns();
+        let lsn = turns.first_unsent_replacement(acknowledged_lsn)?;
+        Some(UnsentReplacement {
+            is_next: lsn <= acknowledged_lsn + 1,
+            may_have_gain: turns.gain_lsn > acknowledged_lsn,
+        })
     }
 
     fn turns(&self) -> MutexGuard<'_, Turns> {
         lock(&self.engine.ceilings.turns)
     }
 
-    /// Keeps the commit that `log` adds from its stream until it is its turn.
-    pub fn hold_back<T>(&self, log: impl FnOnce() -> T) -> T {
+    /// Keeps the copy that `log` adds from its stream until it is its turn.
+    pub fn hold_copy_back<T>(&self, log: impl FnOnce() -> T) -> T {
+        self.note_gain();
+        self.hold_back(log)
+    }
+
+    /// Precedes the logging of that commit.
+    fn note_gain(&self) {
+        let lsn = self.engine.last_lsn() + 1;
+        self.turns().gain_lsn = lsn;
+    }
+
+    fn hold_back<T>(&self, log: impl FnOnce() -> T) -> T {
         let last_lsn = self.engine.last_lsn();
         let Some(guard) = self.context.overwrite_guard().filter(|_| self.turns().request(last_lsn + 1)) else {
             return log();
@@ -59,6 +85,7 @@ impl Mirror {
         // Without a gate, the program confirms the later commits at once. Holding them back would risk more.
         let has_gate = self.context.setup.as_ref().is_some_and(|setup| setup.has_gate);
         if !has_gate || self.context.overwrite_guard().is_none() {
+            self.note_gain();
             return self.append(shape, read);
         }
         let (contents, page_bytes) = (self.contents()?, u64::from(shape.page_size));
@@ -67,6 +94,9 @@ impl Mirror {
             let mut first_page = vec![0; shape.page_size as usize];
             read(0, &mut first_page)?;
             change.used_bytes = used_bytes(&first_page, u64::from(shape.pages_after) * page_bytes);
+        }
+        if contents.may_gain_rows(change) {
+            self.note_gain();
         }
         // A program that is deleting the database's folder fails if a file appears there.
         if contents.loses_many_rows(change) && self.context.file_in_place().is_some() {

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 /// How long a snapshot that is due may delay the end.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(5);
+const OWNERSHIP_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Capture {
     /// Has it capture its last commits now, unless it sleeps. [`Self::finish`] must follow.
@@ -109,7 +110,7 @@ impl Capture {
         let total = mirror.engine.pending_bytes();
         let mut pending = total;
         let mut awaited_bytes = None;
-        let mut progressed_at = Instant::now();
+        let (mut progressed_at, mut asked_at) = (Instant::now(), Instant::now());
         while pending > 0 {
             self.await_stream(mirror.engine.last_lsn());
             mirror.require_running()?;
@@ -119,6 +120,12 @@ impl Capture {
             let now_awaited = guard.and_then(|guard| guard.awaited_bytes());
             if std::mem::replace(&mut awaited_bytes, now_awaited) != now_awaited {
                 progressed_at = Instant::now();
+            }
+            // After a takeover its turn never comes, and only a request of its own shows that.
+            if now_awaited.is_some() && progressed_at.max(asked_at).elapsed() >= OWNERSHIP_INTERVAL {
+                asked_at = Instant::now();
+                drop(mirror.replication.sync_point());
+                mirror.replication.push();
             }
             if mirror.engine.pending_bytes() < pending {
                 pending = mirror.engine.pending_bytes();

@@ -101,9 +101,9 @@ impl Worker {
         let may_replace = contents.is_mostly_discarded(change)
             && (was_closed_after_write || (may_be_copy && contents.loses_many_rows(change)));
         let logged = if is_copy || is_other_database(&before, &after) {
-            mirror.hold_back(|| mirror.log_replacement(image, difference))
+            mirror.hold_copy_back(|| mirror.log_replacement(image, difference))
         } else if may_replace {
-            mirror.hold_back(|| mirror.log_difference(image, &difference))
+            mirror.hold_copy_back(|| mirror.log_difference(image, &difference))
         } else {
             mirror.log_difference(image, &difference)
         };

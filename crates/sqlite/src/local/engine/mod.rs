@@ -161,7 +161,7 @@ impl Engine {
             scheduled: AtomicBool::new(false),
             copy_id_suffix: Default::default(),
             before_claim: Default::default(),
-            ceilings: Default::default(),
+            ceilings: ceilings::Ceilings::none(),
             spent_segment_bytes: Default::default(),
             simulated_time: Mutex::new(None),
             commits_synced: AtomicBool::new(false),

@@ -80,7 +80,7 @@ pub struct Engine {
     pub(crate) copy_id_suffix: std::sync::OnceLock<&'static str>,
     /// Runs before the replicator sends a claim. After an error, the claim is tried again later.
     pub(crate) before_claim: std::sync::OnceLock<BeforeClaim>,
-    pub(crate) ceilings: super::ceilings::Ceilings,
+    pub(crate) ceilings: super::ceilings::Ceilings<Self>,
     /// See [`Engine::end_spent_segments_from`].
     pub(super) spent_segment_bytes: std::sync::OnceLock<u64>,
     /// The time that commits carry if there is no timer.

@@ -2,7 +2,7 @@
 
 use super::handle::Capture;
 use crate::frontend::capture::mirror::Mirror;
-use crate::local::engine::Ceiling;
+use crate::local::engine::{Ceiling, Engine};
 use crate::sys::guard::lock;
 use std::time::{Duration, Instant};
 
@@ -69,7 +69,7 @@ impl Capture {
     }
 }
 
-fn raise(mirror: &Mirror, ceiling: &Ceiling, commit: u64) {
+fn raise(mirror: &Mirror, ceiling: &Ceiling<Engine>, commit: u64) {
     ceiling.raise(commit);
     if mirror.engine.pending_bytes() > 0 {
         mirror.replication.push();

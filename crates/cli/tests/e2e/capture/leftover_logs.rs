@@ -11,6 +11,7 @@ use crate::content::stock_write;
 use crate::fixture::wait_for;
 use rusqlite::Connection;
 use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
 const BACKUP: &str = "backup.db";
@@ -139,4 +140,30 @@ fn connection_that_stays_open_without_the_deleted_wal_is_stopped() {
     open.execute_batch(&insert(3)).unwrap();
     gated.capture.ends(1, "file_replaced");
     assert_eq!(place.restored("URL/app.db"), "1,2");
+}
+
+/// Regression: the new change time passed for a checkpoint, so the loss of the confirmed row was replicated.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn loss_of_a_wal_is_noticed_after_a_chmod_of_its_database() {
+    for is_new in [false, true] {
+        let (place, gated) = start("WAL", "UPDATE t SET n = 1");
+        let change_mode = || fs::set_permissions(place.path(LIVE), fs::Permissions::from_mode(0o640)).unwrap();
+        if is_new {
+            unseen(&gated, || {
+                rename(&place, BACKUP, LIVE);
+                write_unclosed(&place.path(LIVE), &insert(2));
+                change_mode();
+            });
+        } else {
+            write_unclosed(&place.path(LIVE), &insert(2));
+            confirm(&gated);
+            change_mode();
+        }
+        confirm(&gated);
+        remove(&place, &WAL_FILES);
+        stock_write(&place.path(LIVE), &insert(3));
+        gated.capture.ends(1, "file_replaced");
+        assert_eq!(place.restored("URL/app.db"), "1,2", "{is_new}");
+    }
 }

@@ -3,29 +3,10 @@
 use super::mark::Mark;
 use super::reader::{Last, Reader};
 use super::state::{Changes, Ending};
-use super::successor::Successor;
+use super::successor::{NextWal, Successor};
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE};
 use crate::frontend::capture::platform::{Event, Part};
 use std::io;
-
-/// A `-wal` that was created after the end. A restore that copies its backup's closes that before it writes the database
-/// file. A connection does not, and it locks and closes that file too.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NextWal {
-    Missing,
-    Idle,
-    BeingWritten,
-}
-
-impl NextWal {
-    fn after(self, event: &Event) -> Self {
-        match (self, event) {
-            (_, Event::Created(Part::Wal)) | (Self::BeingWritten, Event::Closed(Part::Wal)) => Self::Idle,
-            (Self::Idle, Event::Written(Part::Wal)) => Self::BeingWritten,
-            _ => self,
-        }
-    }
-}
 
 impl Reader {
     /// A careful restore deletes the `-wal` of a closed database, and then replaces the file.

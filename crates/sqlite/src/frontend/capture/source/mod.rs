@@ -37,7 +37,7 @@ pub(super) use state::{Connections, StrayWriter};
 pub(super) use successor::Successor;
 pub(super) use view::View;
 
-use super::platform::os::{Access, EXCLUSIVE, Identity};
+use super::platform::os::{Access, EXCLUSIVE, Identity, Version};
 use super::platform::{Files, Handle, Part};
 use crate::formats::first_page::{HEADER_BYTES, change_counter, is_in_wal_mode};
 use crate::sys::guard::lock;
@@ -133,12 +133,17 @@ impl Source {
         self.reader().state.end(Ending::Overwritten { was_open });
     }
 
-    /// For a file that has replaced a database. A restore may delete that one's `-wal` only afterwards, which loses nothing.
-    pub fn note_replacement(&self) -> io::Result<()> {
-        let mut reader = self.reader();
-        let Some(wal) = &mut reader.wal else { return Ok(()) };
-        let Some(written) = wal.file.as_ref().map(|file| file.version()).transpose()? else { return Ok(()) };
-        wal.is_inherited = written.changed_at <= self.database.version()?.changed_at && !wal.is_open()?;
+    /// That of the `-wal` which it has followed last.
+    pub fn wal_version(&self) -> Option<Version> {
+        self.reader().wal_file()?.version().ok()
+    }
+
+    /// For a file that has replaced a database with this `-wal`. A restore may delete that afterwards, which loses nothing.
+    pub fn note_earlier_wal(&self, earlier: Version) -> io::Result<()> {
+        let is_older = self.wal_version() == Some(earlier) && earlier.changed_at <= self.database.version()?.changed_at;
+        if let Some(wal) = &mut self.reader().wal {
+            wal.is_inherited = is_older && !wal.is_open()?;
+        }
         Ok(())
     }
 

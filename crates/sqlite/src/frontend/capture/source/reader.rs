@@ -3,13 +3,12 @@
 //! SQLite writes the database file only while a log covers those pages. So the order of the events shows which log
 //! explains each write, and any other write costs a comparison of the whole file.
 
-use super::ending::NextWal;
 use super::frames::Span;
 use super::journal::Journal;
 use super::mark::Mark;
 use super::stamp::{Baseline, Stamp};
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
-use super::successor::Successor;
+use super::successor::{NextWal, Successor};
 use super::wal::{Orphan, Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, change_counter, has_auto_vacuum};
 use crate::frontend::capture::platform::os::{Identity, Version};
@@ -445,6 +444,7 @@ impl Reader {
     fn note_write(&mut self) {
         self.quiet_stamp = None;
         self.has_seen_write = true;
+        self.wal.iter_mut().for_each(Wal::doubt_unsaved_commits);
         // It may be a checkpoint of that log, and so is no copy over the file.
         if self.connections == Connections::WithoutLog {
             return self.note_hidden_write();
@@ -542,6 +542,7 @@ impl Reader {
         }
         if has_changed {
             self.state.change(&Changes { has_miss: true, ..Changes::torn() });
+            self.wal.iter_mut().for_each(Wal::doubt_unsaved_commits);
             self.note_hidden_write();
         }
         let id = |file: Option<&Arc<dyn Handle>>| file.map(|file| file.id());

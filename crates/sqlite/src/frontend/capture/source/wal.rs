@@ -145,6 +145,11 @@ impl Wal {
         self.blank_frame.iter_mut().for_each(|blank| blank.may_be_saved = true);
     }
 
+    /// For a write that an event reports, or whose event may be lost. A new change time alone can be a `chmod`.
+    pub fn doubt_unsaved_commits(&mut self) {
+        self.has_unsaved_commits = false;
+    }
+
     /// SQLite writes the `-shm` with a system call only to clear or extend it.
     pub fn note_index_write(&mut self) {
         self.is_inherited = false;
@@ -232,7 +237,6 @@ impl Wal {
             return Ok(());
         }
         self.has_checkpointed_since_read = true;
-        self.has_unsaved_commits = false;
         let is_checkpoint = now != before || is_running;
         let has_stayed_open = !activity.has_rebuilt_index && self.is_attached()?;
         if has_stayed_open && !is_checkpoint && !pass.files.has_unlocked_user() {

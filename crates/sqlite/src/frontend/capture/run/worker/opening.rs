@@ -174,8 +174,8 @@ impl Worker {
             None if view.pages > 0 || self.context.is_blank.load(Ordering::SeqCst) => {}
             _ => return Ok(None),
         }
-        if self.context.predecessor().is_some_and(|predecessor| !predecessor.is_rebuilt) {
-            source.note_replacement()?;
+        if let Some(wal) = self.context.predecessor().and_then(|predecessor| predecessor.wal) {
+            source.note_earlier_wal(wal)?;
         }
         source.reader().was_used |= is_locked || self.context.source.sidecar("-shm").exists();
         self.source = Some(source);

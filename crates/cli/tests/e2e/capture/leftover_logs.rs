@@ -8,7 +8,8 @@ use super::programs::create;
 use super::site::{ROWS, insert, write_unclosed};
 use super::vacated::{LIVE, rename};
 use crate::content::stock_write;
-use crate::fixture::wait_for;
+use crate::fixture::{text, wait_for};
+use crate::session::Session;
 use rusqlite::Connection;
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -166,4 +167,27 @@ fn loss_of_a_wal_is_noticed_after_a_chmod_of_its_database() {
         gated.capture.ends(1, "file_replaced");
         assert_eq!(place.restored("URL/app.db"), "1,2", "{is_new}");
     }
+}
+
+/// Regression: any checkpoint counted as a whole one, so the file without the confirmed row was replicated.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn loss_of_a_wal_is_noticed_after_a_checkpoint_that_a_reader_has_limited() {
+    let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+    let [mut writer, mut reader] = [(); 2].map(|()| Session::python());
+    for session in [&mut writer, &mut reader] {
+        session.open("main", text(&place.path(LIVE))).unwrap();
+    }
+    writer.all(&["UPDATE u SET n = 2"]);
+    reader.all(&["BEGIN", "SELECT n FROM t"]);
+    writer.all(&[&insert(2)]);
+    confirm(&gated);
+    writer.all(&["PRAGMA wal_checkpoint(PASSIVE)"]);
+    confirm(&gated);
+    // That kills them.
+    drop((writer, reader));
+    remove(&place, &WAL_FILES);
+    stock_write(&place.path(LIVE), &insert(3));
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.restored("URL/app.db"), "1,2");
 }

@@ -444,7 +444,7 @@ impl Reader {
     fn note_write(&mut self) {
         self.quiet_stamp = None;
         self.has_seen_write = true;
-        self.wal.iter_mut().for_each(Wal::doubt_unsaved_commits);
+        self.wal.iter_mut().for_each(Wal::note_certain_write);
         // It may be a checkpoint of that log, and so is no copy over the file.
         if self.connections == Connections::WithoutLog {
             return self.note_hidden_write();
@@ -542,7 +542,7 @@ impl Reader {
         }
         if has_changed {
             self.state.change(&Changes { has_miss: true, ..Changes::torn() });
-            self.wal.iter_mut().for_each(Wal::doubt_unsaved_commits);
+            self.wal.iter_mut().for_each(Wal::note_certain_write);
             self.note_hidden_write();
         }
         let id = |file: Option<&Arc<dyn Handle>>| file.map(|file| file.id());

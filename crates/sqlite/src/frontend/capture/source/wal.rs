@@ -19,6 +19,8 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Activity {
     pub has_written_database: bool,
+    /// An event has shown that write, or may be lost. A new change time alone can be a `chmod`.
+    pub is_write_certain: bool,
     pub has_closed_database: bool,
     /// A first connection may have built the wal-index again, which restarts its count.
     pub has_rebuilt_index: bool,
@@ -96,6 +98,8 @@ pub(super) struct Wal {
     has_closed_since_read: bool,
     /// The database file is known to lack commits.
     has_unsaved_commits: bool,
+    /// Since the last read, it has had a write that the wal-index does not explain.
+    may_be_saved_unseen: bool,
     /// The frames that were read may not be those that SQLite uses.
     needs_restart: bool,
     search: Option<Search>,
@@ -145,9 +149,8 @@ impl Wal {
         self.blank_frame.iter_mut().for_each(|blank| blank.may_be_saved = true);
     }
 
-    /// For a write that an event reports, or whose event may be lost. A new change time alone can be a `chmod`.
-    pub fn doubt_unsaved_commits(&mut self) {
-        self.has_unsaved_commits = false;
+    pub fn note_certain_write(&mut self) {
+        self.activity.is_write_certain = true;
     }
 
     /// SQLite writes the `-shm` with a system call only to clear or extend it.
@@ -224,7 +227,8 @@ impl Wal {
         if self.needs_restart {
             pass.state.miss();
         }
-        let Index { salt, attempted, backfilled, .. } = self.read_index()?;
+        let index = self.read_index()?;
+        let Index { salt, attempted, backfilled, .. } = index;
         // A last close checkpoints under the database's lock alone.
         let is_running = attempted != backfilled
             && (self.lock(CHECKPOINT)? != Access::Unlocked
@@ -239,10 +243,15 @@ impl Wal {
         self.has_checkpointed_since_read = true;
         let is_checkpoint = now != before || is_running;
         let has_stayed_open = !activity.has_rebuilt_index && self.is_attached()?;
+        // Anything may write a closed file, and a writer with a private wal-index shows its checkpoints nowhere.
+        let is_explained = is_checkpoint && (has_stayed_open || !activity.has_closed_database);
+        // A reader can keep a checkpoint from reaching the last commit.
+        let may_have_saved_all = if is_explained { attempted >= index.frames() } else { activity.is_write_certain };
+        self.has_unsaved_commits &= !may_have_saved_all;
+        self.may_be_saved_unseen |= !is_explained && activity.is_write_certain;
         if has_stayed_open && !is_checkpoint && !pass.files.has_unlocked_user() {
             pass.state.change(&Changes::stray(Stray::WhileOpen));
-        } else if !is_checkpoint || (activity.has_closed_database && !has_stayed_open) {
-            // Anything may write a closed file, and a writer with a private wal-index shows its checkpoints nowhere.
+        } else if !is_explained {
             pass.state.miss();
         }
         Ok(())
@@ -251,6 +260,12 @@ impl Wal {
     /// Reads the commits that the wal-index has published since the last call.
     pub fn read(&mut self, pass: &mut Pass<'_>) -> io::Result<()> {
         let Some(file) = self.file.clone() else { return Ok(()) };
+        self.read_frames(file, pass)?;
+        self.may_be_saved_unseen = false;
+        Ok(())
+    }
+
+    fn read_frames(&mut self, file: Arc<dyn Handle>, pass: &mut Pass<'_>) -> io::Result<()> {
         let after_checkpoint = std::mem::take(&mut self.has_checkpointed_since_read);
         loop {
             let index = self.read_index()?;
@@ -358,7 +373,7 @@ impl Wal {
         if let Some(new) = new {
             // A connection with the exclusive lock can have checkpointed them without this wal-index.
             self.has_unsaved_commits = index.attempted < index.frames()
-                && !after_checkpoint
+                && !self.may_be_saved_unseen
                 && (self.has_unsaved_commits || pass.database.other_lock(SHARED)? != Access::Exclusive);
             self.accept(new, index, pass)?;
         }

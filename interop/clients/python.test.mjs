@@ -12,7 +12,8 @@ import { administrator } from "./bed.mjs"
 test("the Python client works, with a key and without, and through a restart of the server", async () => {
   const [server, keyed] = [await Server.start(), await Server.start()]
   const program = fileURLToPath(new URL("python_client.py", import.meta.url))
-  const python = spawn(PYTHON, ["-B", program, server.baseUrl], { stdio: "pipe" })
+  // The client leaks sockets. A warning about one during its lazy imports can break Python 3.11's import lock.
+  const python = spawn(PYTHON, ["-B", "-Wignore::ResourceWarning", program, server.baseUrl], { stdio: "pipe" })
   const forget = atExit(() => python.kill("SIGKILL"))
   const answers = {
     restart: async () => {

@@ -282,7 +282,9 @@ impl Captures {
             self.record_transfers();
             // For its warning.
             drop(self.links.check());
-            release_memory.into_iter().for_each(|release| release());
+            if let Some(release_memory) = release_memory {
+                release_memory();
+            }
             self.await_next_report();
         }
     }

@@ -40,7 +40,7 @@ const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothi
 const WAL_DELETED: &str = ", while it was still needed. Do not delete one that a crash has left, because it holds \
     commits. SQLite itself deletes that of a program which has lost its locks by copying its own open database file";
 const AWAITS_REPLACEMENT: &str = "its -wal was deleted with commits that the file lacks, so no response passes a gate \
-    until the file is replaced. Otherwise, start again to restore those commits";
+    until the file is replaced. Behind a gate, the next start restores those commits instead";
 const COMMITS_DROPPED: &str = "is no longer captured, because SQLite has dropped commits from its -wal after a crash. Old \
     versions write a large transaction without checksums after ROLLBACK TO, so upgrade SQLite. The stream has those \
     commits. Behind a gate, the next start restores them and sets the file aside";

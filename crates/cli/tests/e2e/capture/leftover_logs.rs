@@ -1,4 +1,4 @@
-//! A restore that replaces a database first, and only then deletes the log that a killed writer has left.
+//! The log that a killed writer has left. A restore may delete it, but the database must not go on without its commits.
 
 use super::closing::unseen;
 use super::directories::confirm;
@@ -190,4 +190,105 @@ fn loss_of_a_wal_is_noticed_after_a_checkpoint_that_a_reader_has_limited() {
     stock_write(&place.path(LIVE), &insert(3));
     gated.capture.ends(1, "file_replaced");
     assert_eq!(place.restored("URL/app.db"), "1,2");
+}
+
+const EXCLUSIVE: &str = "PRAGMA locking_mode = EXCLUSIVE";
+const CHECKPOINT: &str = "PRAGMA wal_checkpoint";
+
+/// Runs the statements, lets the gate confirm them, and kills their connection.
+fn confirm_and_kill(place: &Place, gated: &Gated, statements: &[&str]) {
+    let mut writer = Session::python();
+    writer.open("main", text(&place.path(LIVE))).expect("it opens");
+    for statement in statements {
+        writer.all(&[statement]);
+        confirm(gated);
+    }
+}
+
+/// Regression: no wal-index counts such commits, so their loss was replicated.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn loss_of_a_wal_is_noticed_after_a_writer_with_exclusive_locking() {
+    let row = insert(2);
+    for statements in [&[EXCLUSIVE, &row][..], &[EXCLUSIVE, "UPDATE u SET n = 2", CHECKPOINT, &row]] {
+        let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+        confirm_and_kill(&place, &gated, statements);
+        remove(&place, &WAL_FILES[..1]);
+        stock_write(&place.path(LIVE), &insert(3));
+        gated.capture.ends(1, "file_replaced");
+        assert_eq!(place.sql("URL data/", LIVE, ROWS).ok(), "1,2\n", "{statements:?}");
+    }
+}
+
+/// Regression: no connection had built a wal-index for it, so the loss of its commit was replicated.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn loss_of_the_wal_that_a_backup_has_brought_is_noticed() {
+    let (place, gated) = start("WAL", "UPDATE t SET n = 6");
+    write_unclosed(&place.path(BACKUP), "UPDATE t SET n = 7");
+    rename(&place, BACKUP, LIVE);
+    rename(&place, "backup.db-wal", WAL_FILES[0]);
+    confirm(&gated);
+    remove(&place, &WAL_FILES[..1]);
+    stock_write(&place.path(LIVE), &insert(8));
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.restored("URL/app.db"), "7");
+}
+
+/// Regression: only a connection that was still open made that a loss.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_that_is_cut_short_is_lost_like_a_deleted_one() {
+    for bytes in [0, 1_000] {
+        let (place, mut gated) = start("WAL", "UPDATE u SET n = 8");
+        confirm_and_kill(&place, &gated, &[&insert(2)]);
+        fs::File::options().write(true).open(place.path(WAL_FILES[0])).unwrap().set_len(bytes).unwrap();
+        gated.capture.wait_for("until the file is replaced");
+        stock_write(&place.path(LIVE), &insert(3));
+        gated.capture.ends(1, "file_replaced");
+        assert_eq!(place.sql("URL data/", LIVE, ROWS).ok(), "1,2\n", "{bytes}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn backup_can_be_copied_over_the_wal_and_then_over_the_file() {
+    let (place, gated) = start("WAL", "UPDATE t SET n = 6");
+    write_unclosed(&place.path(BACKUP), "UPDATE t SET n = 7");
+    confirm_and_kill(&place, &gated, &[&insert(2), &insert(3)]);
+    for suffix in ["-wal", "-shm", ""] {
+        fs::copy(place.path(&format!("{BACKUP}{suffix}")), place.path(&format!("{LIVE}{suffix}"))).unwrap();
+        // Long enough for capture to see each step.
+        std::thread::sleep(Duration::from_millis(500));
+    }
+    assert_backup_is_protected(&place, gated, "");
+}
+
+/// Regression: a commit that had changed nothing stopped the program.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_whose_pages_the_file_has_can_be_deleted() {
+    const SAME_VERSION: &str = "PRAGMA user_version = 0";
+    for (statements, files) in [
+        (&["UPDATE t SET n = 7", SAME_VERSION, CHECKPOINT, SAME_VERSION][..], 2),
+        (&[EXCLUSIVE, "UPDATE t SET n = 7", CHECKPOINT], 1),
+    ] {
+        let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+        confirm_and_kill(&place, &gated, statements);
+        remove(&place, &WAL_FILES[..files]);
+        stock_write(&place.path(LIVE), "UPDATE u SET n = 3");
+        assert_backup_is_protected(&place, gated, &format!("{statements:?}"));
+    }
+}
+
+/// Regression: the deletion passed for a last close, so the stream kept the old `-wal`'s pages.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn checkpointed_wal_can_be_deleted_after_a_copy_over_the_file() {
+    let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+    confirm_and_kill(&place, &gated, &[&insert(2), CHECKPOINT]);
+    unseen(&gated, || fs::copy(place.path(BACKUP), place.path(LIVE))).unwrap();
+    confirm(&gated);
+    remove(&place, &[WAL_FILES[1], WAL_FILES[0]]);
+    assert_backup_is_protected(&place, gated, "");
 }

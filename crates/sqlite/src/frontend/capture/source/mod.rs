@@ -3,6 +3,7 @@
 //! `reader` keeps the `state` up to date from events, a `wal` and a `journal`. A `comparison` reads a committed state
 //! when frames alone cannot continue. Every system call goes through [`Files`].
 
+mod backfill;
 mod blank_frame;
 mod comparison;
 mod deleted;
@@ -141,8 +142,8 @@ impl Source {
     /// For a file that has replaced a database with this `-wal`. A restore may delete that afterwards, which loses nothing.
     pub fn note_earlier_wal(&self, earlier: Version) -> io::Result<()> {
         let is_older = self.wal_version() == Some(earlier) && earlier.changed_at <= self.database.version()?.changed_at;
-        if let Some(wal) = &mut self.reader().wal {
-            wal.is_inherited = is_older && !wal.is_open()?;
+        if let Some(wal) = self.reader().wal.as_mut().filter(|_| is_older) {
+            wal.note_certain_write();
         }
         Ok(())
     }

@@ -1,8 +1,10 @@
-//! Ends a `-wal` at its deletion, and keeps it as an *orphan* while a process has it open.
+//! Ends a `-wal` at its deletion or truncation, and keeps a deleted one as an *orphan* while a process has it open.
 
 use super::reader::{Last, Reader};
 use super::state::{Changes, Ending};
+use super::successor::NextWal;
 use super::wal::Orphan;
+use crate::frontend::capture::platform::os::Version;
 use std::io;
 
 /// With less memory left for frames, each short-lived `-wal` would stay open until it is logged.
@@ -29,6 +31,18 @@ impl Reader {
         self.unsynced.database |= wal.is_used;
         if let Some(file) = wal.file.as_ref().filter(|_| is_orphan) {
             self.orphans.push(Orphan { bytes: file.length()?, wal, is_outdated: false });
+        }
+        Ok(())
+    }
+
+    /// See [`Wal::check_backfill`](super::wal::Wal::check_backfill).
+    pub(super) fn check_backfill(&mut self, version: Option<Version>) -> io::Result<()> {
+        if let (None, Some(wal)) = (self.state.ending(), &mut self.wal)
+            && wal.check_backfill(&*self.database, version)?
+        {
+            self.state.end(Ending::WalLost);
+            // A restore may be copying its own `-wal` over it.
+            self.next_wal = NextWal::Idle;
         }
         Ok(())
     }

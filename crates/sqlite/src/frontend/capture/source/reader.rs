@@ -199,6 +199,7 @@ impl Reader {
         let baseline = Baseline { stamp, is_settled };
         let has_changed_quietly = self.quiet_stamp.replace(stamp).is_some_and(|earlier| earlier != stamp);
         let has_known_logs = self.check_logs()?;
+        self.check_backfill(stamp.version.filter(|_| is_settled))?;
         let events = self.files.events()?;
         // A writer in another mount, or on another machine, causes no events.
         let has_hidden_log = !has_known_logs && events.is_empty();
@@ -393,6 +394,7 @@ impl Reader {
             other => match (other, &mut self.wal, &mut self.journal) {
                 (Event::Opened(Part::Wal, file), Some(wal), _) => wal.file = Some(file),
                 (Event::Written(Part::Index), Some(wal), _) => wal.note_index_write(),
+                (Event::Closed(Part::Wal), Some(wal), _) => wal.backfill.note_connection(),
                 (Event::Opened(Part::Journal, file), _, Some(journal)) => journal.file = Some(file),
                 (Event::Written(Part::Journal), _, Some(journal)) => journal.note_write(&mut self.state),
                 (Event::Closed(Part::Journal), _, Some(journal)) => journal.is_closed = true,

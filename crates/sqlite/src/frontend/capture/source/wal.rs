@@ -3,6 +3,7 @@
 //! No lock keeps SQLite from resetting the file, which overwrites frames. The wal-index counts commits, and so shows
 //! whether any were lost.
 
+use super::backfill::{Backfill, is_cut_short, lacks_page};
 use super::blank_frame::{BlankFrame, Fate};
 use super::frames::Span;
 use super::index::{ATTACHED, CHECKPOINT, Index, WRITE};
@@ -19,8 +20,6 @@ use std::sync::Arc;
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Activity {
     pub has_written_database: bool,
-    /// An event has shown that write, or may be lost. A new change time alone can be a `chmod`.
-    pub is_write_certain: bool,
     pub has_closed_database: bool,
     /// A first connection may have built the wal-index again, which restarts its count.
     pub has_rebuilt_index: bool,
@@ -84,8 +83,7 @@ pub(super) struct Wal {
     pub is_overtaken: bool,
     /// See [`Fate::Dropped`].
     pub has_dropped_commits: bool,
-    /// The database file has come after it, and no connection has used the two together.
-    pub is_inherited: bool,
+    pub backfill: Backfill,
     blank_frame: Option<BlankFrame>,
     cursor: Option<Chain>,
     /// The wal-index's count of commits at the cursor, if that is known.
@@ -96,10 +94,6 @@ pub(super) struct Wal {
     has_checkpointed_since_read: bool,
     /// The next connection may then have been a first one, which restarts the count.
     has_closed_since_read: bool,
-    /// The database file is known to lack commits.
-    has_unsaved_commits: bool,
-    /// Since the last read, it has had a write that the wal-index does not explain.
-    may_be_saved_unseen: bool,
     /// The frames that were read may not be those that SQLite uses.
     needs_restart: bool,
     search: Option<Search>,
@@ -133,7 +127,7 @@ impl Wal {
 
     pub fn note_write(&mut self, has_shm: bool) {
         self.is_private = !has_shm;
-        self.is_inherited = false;
+        self.backfill.note_connection();
         self.is_used = true;
         self.search = None;
     }
@@ -149,13 +143,14 @@ impl Wal {
         self.blank_frame.iter_mut().for_each(|blank| blank.may_be_saved = true);
     }
 
+    /// An event has shown a write to the database file, or may be lost. A new change time alone can be a `chmod`.
     pub fn note_certain_write(&mut self) {
-        self.activity.is_write_certain = true;
+        self.backfill = Backfill::Superseded;
     }
 
     /// SQLite writes the `-shm` with a system call only to clear or extend it.
     pub fn note_index_write(&mut self) {
-        self.is_inherited = false;
+        self.backfill.note_connection();
         self.blank_frame.iter_mut().for_each(BlankFrame::note_index_write);
         if self.is_used || self.count != Some(0) {
             self.count = None;
@@ -245,10 +240,9 @@ impl Wal {
         let has_stayed_open = !activity.has_rebuilt_index && self.is_attached()?;
         // Anything may write a closed file, and a writer with a private wal-index shows its checkpoints nowhere.
         let is_explained = is_checkpoint && (has_stayed_open || !activity.has_closed_database);
-        // A reader can keep a checkpoint from reaching the last commit.
-        let may_have_saved_all = if is_explained { attempted >= index.frames() } else { activity.is_write_certain };
-        self.has_unsaved_commits &= !may_have_saved_all;
-        self.may_be_saved_unseen |= !is_explained && activity.is_write_certain;
+        if is_explained {
+            self.backfill.note_connection();
+        }
         if has_stayed_open && !is_checkpoint && !pass.files.has_unlocked_user() {
             pass.state.change(&Changes::stray(Stray::WhileOpen));
         } else if !is_explained {
@@ -260,12 +254,6 @@ impl Wal {
     /// Reads the commits that the wal-index has published since the last call.
     pub fn read(&mut self, pass: &mut Pass<'_>) -> io::Result<()> {
         let Some(file) = self.file.clone() else { return Ok(()) };
-        self.read_frames(file, pass)?;
-        self.may_be_saved_unseen = false;
-        Ok(())
-    }
-
-    fn read_frames(&mut self, file: Arc<dyn Handle>, pass: &mut Pass<'_>) -> io::Result<()> {
         let after_checkpoint = std::mem::take(&mut self.has_checkpointed_since_read);
         loop {
             let index = self.read_index()?;
@@ -282,10 +270,6 @@ impl Wal {
             }
             // Only a reset during the attempt makes another one differ.
             if self.read_index()?.salt == index.salt && Chain::read(&*file, 0)? == start {
-                let is_unsaved = self.has_unsaved_commits && self.index == index && index.attempted < index.frames();
-                if is_unsaved && start.is_none() && self.is_attached()? && self.read_index()? == index {
-                    pass.state.end(Ending::WalLost);
-                }
                 return self.restart(&file, index, start, pass);
             }
         }
@@ -371,10 +355,6 @@ impl Wal {
             self.all = None;
         }
         if let Some(new) = new {
-            // A connection with the exclusive lock can have checkpointed them without this wal-index.
-            self.has_unsaved_commits = index.attempted < index.frames()
-                && !self.may_be_saved_unseen
-                && (self.has_unsaved_commits || pass.database.other_lock(SHARED)? != Access::Exclusive);
             self.accept(new, index, pass)?;
         }
         if is_indexed {
@@ -428,6 +408,7 @@ impl Wal {
             }
             self.all = Some(transaction.clone().merged_onto(self.all.take()));
         }
+        self.backfill.note_commit();
         self.cursor = Some(span.end);
         self.is_used = true;
         pass.state.push(span);
@@ -515,21 +496,66 @@ impl Wal {
         })
     }
 
+    /// Compares the two files if that is due, and returns whether a truncation has lost commits. `version` is that of
+    /// the database file, if any write would change it.
+    ///
+    /// Every commit that precedes the last event must have been read. The file can then have a later page only from a
+    /// checkpoint whose event is still to come, and voids the result.
+    pub fn check_backfill(&mut self, database: &dyn Handle, version: Option<Version>) -> io::Result<bool> {
+        let Some(file) = self.file.clone() else { return Ok(false) };
+        let is_lacking = match self.backfill {
+            Backfill::Complete => return Ok(false),
+            Backfill::Superseded if !self.is_open()? => return Ok(false),
+            Backfill::Lacking { wal_bytes, database: Some(known) } if version == Some(known) => {
+                // In this order, because SQLite truncates a `-wal` only after its checkpoint.
+                if is_cut_short(&*file, wal_bytes)? {
+                    return Ok(database.version()? == known);
+                }
+                Some(true)
+            }
+            _ if self.has_unreadable_commit || self.is_overtaken || self.may_be_closing => None,
+            // After a deletion, the difference may be a later connection's.
+            _ => self.has_page_to_backfill(database)?.filter(|_| !file.is_deleted()),
+        };
+        self.backfill = match (is_lacking, &self.all) {
+            (None, _) => Backfill::Unknown,
+            (Some(true), Some(all)) => Backfill::Lacking { wal_bytes: all.end.offset(), database: version },
+            (Some(_), _) => Backfill::Complete,
+        };
+        Ok(false)
+    }
+
+    fn has_page_to_backfill(&self, database: &dyn Handle) -> io::Result<Option<bool>> {
+        let (Some(file), Some(all)) = (&self.file, &self.all) else { return Ok(Some(false)) };
+        lacks_page(database, &**file, all, self.index)
+    }
+
+    /// Whether the database file lacked commits at the deletion. Every commit must have been published and read.
+    fn was_needed(&self, database: &dyn Handle) -> io::Result<bool> {
+        let Some(file) = self.file.as_ref().filter(|_| self.backfill == Backfill::Unknown) else { return Ok(false) };
+        let differs = self.has_page_to_backfill(database)? == Some(true);
+        // The deletion has set the change time. A later write to the database file may explain the difference.
+        Ok(differs && database.version()?.changed_at < file.version()?.changed_at)
+    }
+
     /// Reads the rest of a deleted `-wal`. `is_close` says that the `-shm` went first, as in SQLite's last close.
     pub fn end(&mut self, is_close: bool, pass: &mut Pass<'_>) -> io::Result<()> {
         self.activity.has_closed_database &= !is_close || self.activity.has_rebuilt_index;
         self.explain_writes(pass)?;
         let has_checkpointed = self.has_checkpointed_since_read;
-        let was_unsaved = self.has_unsaved_commits && !self.is_inherited;
         self.read(pass)?;
         let is_saved = self.index.backfilled >= self.index.frames();
-        let is_plain_close = !self.has_leftover()? && is_close && is_saved && self.count.is_some();
+        let is_all_read = !self.has_leftover()?;
+        let is_plain_close = is_all_read && is_close && is_saved && self.count.is_some();
         let is_own_index = self.index.end.is_some() && self.index.end == self.cursor;
-        if (was_unsaved && !(is_saved && is_own_index))
+        // A connection that has outlasted the deletion may have made a checkpoint since.
+        let was_lacking = matches!(self.backfill, Backfill::Lacking { .. }) && !(is_saved && is_own_index);
+        if was_lacking
+            || (is_all_read && is_own_index && self.was_needed(pass.database)?)
             || (!is_saved && self.file.as_ref().is_some_and(|file| file.has_writer()))
         {
             pass.state.end(Ending::WalLost);
-        } else if self.is_inherited || (!is_plain_close && (has_checkpointed || self.is_used)) {
+        } else if self.backfill == Backfill::Superseded || (!is_plain_close && (has_checkpointed || self.is_used)) {
             pass.state.miss();
         }
         Ok(())

@@ -73,9 +73,18 @@ impl Disk {
     pub fn unlink(&mut self, part: Part) {
         if let Some(inode) = self.names.remove(&part) {
             self.trace.push(format!("UNLINK {part:?}"));
+            self.inodes[inode].changed_at = self.file_clock();
             self.unlinked.insert(part, inode);
             self.events.push(Event::Removed(part));
         }
+    }
+
+    /// Removes a name whose file no connection goes on with.
+    pub fn remove(&mut self, part: Part) -> Option<Event> {
+        self.unlinked.remove(&part);
+        let inode = self.names.remove(&part)?;
+        self.inodes[inode].changed_at = self.file_clock();
+        Some(Event::Removed(part))
     }
 
     fn version(&self, inode: usize) -> Version {

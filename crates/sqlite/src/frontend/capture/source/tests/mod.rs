@@ -5,6 +5,7 @@
 mod bytes;
 mod deletions;
 mod kernel;
+mod lost_wals;
 mod program;
 
 use super::*;

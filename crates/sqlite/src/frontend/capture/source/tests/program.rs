@@ -210,10 +210,7 @@ impl Program {
                 disk.edit(part).resize(bytes, 0);
                 event = Some(Event::Written(part));
             }
-            Step::Remove(part) => {
-                disk.unlinked.remove(&part);
-                event = disk.names.remove(&part).map(|_| Event::Removed(part));
-            }
+            Step::Remove(part) => event = disk.remove(part),
             Step::Lock(Index, ..) if self.connection == Some(Mode::PrivateWal) => {}
             Step::Lock(Main, _, access) if self.connection == Some(Mode::DotLockedMemory) => {
                 let lock = disk.dot_lock.unwrap_or(identity(self.actions.len()));

@@ -100,6 +100,35 @@ fn reading_a_sleeping_database_counts_as_use() {
     }
 }
 
+/// Regression: until a database was used, capture woke each one by opening it, four times a second.
+#[cfg(target_os = "linux")]
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn capture_does_not_open_a_sleeping_database() {
+    use rustix::fs::inotify::{CreateFlags, WatchFlags, add_watch, init};
+    const NAMES: [&str; 2] = ["data/a.db", "data/b.db"];
+    let site = Site::empty();
+    for name in NAMES {
+        create(&site, name);
+        stock_write(&site.path(name), "PRAGMA journal_mode=WAL");
+    }
+    let metrics = free_port();
+    let flag = format!("--metrics={metrics}");
+    let gated = Gated::of(|gate| Running::ready(&mut site.protect("data", &[gate, &[&flag]].concat())));
+    let sleepy = Sleepy { gated, metrics };
+    // The other one stays awake to warn.
+    sleepy.await_asleep(1);
+    wait_for("a time without an open", || {
+        let opens = NAMES.map(|name| {
+            let events = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
+            add_watch(&events, site.path(name), WatchFlags::OPEN).unwrap();
+            events
+        });
+        std::thread::sleep(std::time::Duration::from_millis(1_500));
+        opens.iter().all(|events| rustix::io::read(events, &mut [0; 64]).is_err()).then_some(())
+    });
+}
+
 // SQLite publishes a commit after its last write, so no event would wake a database that fell asleep in between.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]

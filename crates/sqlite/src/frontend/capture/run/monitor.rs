@@ -240,7 +240,7 @@ impl Monitor {
 
 /// A file of a directory may only be stored there, and a read in rollback mode can leave no trace.
 fn was_opened(context: &Context, source: &Source) -> bool {
-    let may_be_stored = context.leaves_alone() || (context.root().is_some() && context.has_rollback_journal());
+    let may_be_stored = context.leaves_alone() || (context.root().is_some() && source.is_in_rollback_mode());
     may_be_stored || source.is_locked().unwrap_or(false) || source.reader().was_used
 }
 

@@ -220,12 +220,15 @@ impl Source {
         Ok(self.database.other_lock(EXCLUSIVE)? != Access::Unlocked)
     }
 
+    /// It does not open the file, which would wake a sleeping database.
+    pub fn is_in_rollback_mode(&self) -> bool {
+        let mut header = [0; HEADER_BYTES];
+        self.database.read_at(&mut header, 0).is_ok() && !is_in_wal_mode(&header)
+    }
+
     /// Whether the file is in rollback mode, and no transaction has written it.
     pub fn needs_no_log(&self) -> bool {
-        let mut header = [0; HEADER_BYTES];
-        self.database.read_at(&mut header, 0).is_ok()
-            && !is_in_wal_mode(&header)
-            && self.database.other_lock(EXCLUSIVE).is_ok_and(|lock| lock != Access::Exclusive)
+        self.is_in_rollback_mode() && self.database.other_lock(EXCLUSIVE).is_ok_and(|lock| lock != Access::Exclusive)
     }
 
     /// The wal-index as of the last poll, and its file.

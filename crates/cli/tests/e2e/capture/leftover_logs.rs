@@ -15,8 +15,8 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::time::Duration;
 
-const BACKUP: &str = "backup.db";
-const WAL_FILES: [&str; 2] = ["data/app.db-wal", "data/app.db-shm"];
+pub const BACKUP: &str = "backup.db";
+pub const WAL_FILES: [&str; 2] = ["data/app.db-wal", "data/app.db-shm"];
 
 /// The ways in which the backup takes the place of the database.
 const RESTORES: [fn(&Place, &mut Gated); 3] = [
@@ -30,7 +30,7 @@ const RESTORES: [fn(&Place, &mut Gated); 3] = [
 ];
 
 /// The database has the row 1, and the backup 7. `backup_sql` may make their structures differ.
-fn start(mode: &str, backup_sql: &str) -> (Place, Gated) {
+pub fn start(mode: &str, backup_sql: &str) -> (Place, Gated) {
     let place = Place::new(Kind::Folder);
     for (file, row) in [(LIVE, 1), (BACKUP, 7), ("data/other.db", 9)] {
         create(&place, file, row);
@@ -41,12 +41,12 @@ fn start(mode: &str, backup_sql: &str) -> (Place, Gated) {
     (place, gated)
 }
 
-fn remove(place: &Place, names: &[&str]) {
+pub fn remove(place: &Place, names: &[&str]) {
     names.iter().for_each(|name| fs::remove_file(place.path(name)).expect("it can be removed"));
 }
 
 #[track_caller]
-fn assert_backup_is_protected(place: &Place, gated: Gated, case: &str) {
+pub fn assert_backup_is_protected(place: &Place, gated: Gated, case: &str) {
     confirm(&gated);
     assert_eq!(place.restored("URL/app.db"), "7", "{case}");
     wait_for("the verdict", || (place.run("db status data/ --check").status == 0).then_some(()));
@@ -192,11 +192,11 @@ fn loss_of_a_wal_is_noticed_after_a_checkpoint_that_a_reader_has_limited() {
     assert_eq!(place.restored("URL/app.db"), "1,2");
 }
 
-const EXCLUSIVE: &str = "PRAGMA locking_mode = EXCLUSIVE";
+pub const EXCLUSIVE: &str = "PRAGMA locking_mode = EXCLUSIVE";
 const CHECKPOINT: &str = "PRAGMA wal_checkpoint";
 
 /// Runs the statements, lets the gate confirm them, and kills their connection.
-fn confirm_and_kill(place: &Place, gated: &Gated, statements: &[&str]) {
+pub fn confirm_and_kill(place: &Place, gated: &Gated, statements: &[&str]) {
     let mut writer = Session::python();
     writer.open("main", text(&place.path(LIVE))).expect("it opens");
     for statement in statements {

@@ -37,8 +37,9 @@ mod histories;
 mod idle;
 mod leftover_logs;
 #[cfg(target_os = "linux")]
-mod mounts;
+mod lost_logs;
 #[cfg(target_os = "linux")]
+mod mounts;
 mod moved_folders;
 #[cfg(target_os = "linux")]
 mod moves;

@@ -9,6 +9,7 @@ use super::platform::os::Identity;
 use super::run::handle::Capture;
 use super::run::succession;
 use super::setup::{Predecessor, Setup};
+use super::source::NeededLog;
 use super::start::reconcile::{self, Plan};
 use super::start::{install, rebuild};
 use super::stream_end::StreamEnd;
@@ -41,19 +42,28 @@ enum Fate {
     Deleted,
 }
 
-struct MovedFile(AssertUnwindSafe<Arc<dyn Handle>>);
+struct MovedFile {
+    database: AssertUnwindSafe<Arc<dyn Handle>>,
+    needed_log: AssertUnwindSafe<Option<NeededLog>>,
+}
 
 impl fmt::Debug for MovedFile {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("MovedFile").field(&self.0.id()).finish()
+        formatter.debug_tuple("MovedFile").field(&self.database.id()).finish()
     }
 }
 
 impl Departure {
     /// The file may have been replaced under its new name before it was replicated there.
     fn current_fate(&self) -> Fate {
-        let deleted = self.moved.as_ref().map(|moved| &*moved.0).filter(|file| file.is_deleted());
+        let deleted = self.moved.as_ref().map(|moved| &*moved.database).filter(|file| file.is_deleted());
         deleted.and_then(|file| file.path_at_deletion()).map_or_else(|| self.fate.clone(), Fate::Superseded)
+    }
+
+    /// Whether the file has moved without a log that it needs. Only its old name's stream has its commits then.
+    fn misses_log(&self) -> bool {
+        let Some(MovedFile { database, needed_log }) = self.moved.as_deref() else { return false };
+        needed_log.as_ref().is_some_and(|log| log.is_missed_by(&***database))
     }
 
     /// For a file whose rename an earlier run has seen. `None` if it is missing.
@@ -66,7 +76,7 @@ impl Departure {
     #[must_use]
     pub fn leads_to(&self, file: &Path) -> bool {
         match &self.current_fate() {
-            Fate::Moved(moved) => Identity::at(file) == Some(*moved),
+            Fate::Moved(moved) => Identity::at(file) == Some(*moved) && !self.misses_log(),
             Fate::Superseded(path) => path == file,
             Fate::Deleted => false,
         }
@@ -265,7 +275,9 @@ impl Capture {
             _ => Fate::Deleted,
         };
         let has_moved = matches!(fate, Fate::Moved(_));
-        let moved = has_moved.then(|| Arc::new(MovedFile(AssertUnwindSafe(source.database.clone()))));
+        let needed_log = AssertUnwindSafe(source.reader().needed_log.clone());
+        let moved =
+            has_moved.then(|| Arc::new(MovedFile { database: AssertUnwindSafe(source.database.clone()), needed_log }));
         Some(Departure { fate, moved, end })
     }
 
@@ -297,6 +309,15 @@ impl Capture {
         self.shared.source().filter(|source| !source.database.is_deleted())?.database.path()
     }
 
+    /// Whether its stream ends with a database of a single page, which has no table.
+    #[must_use]
+    pub fn has_no_table(&self) -> bool {
+        self.shared
+            .mirror
+            .get()
+            .is_some_and(|mirror| mirror.engine.last_commit().pages <= 1 && mirror.engine.pending_bytes() == 0)
+    }
+
     /// The inode of its file. This does no I/O.
     #[must_use]
     pub fn inode(&self) -> Option<u64> {
@@ -308,7 +329,7 @@ impl Capture {
     pub fn follows(&self, departure: &Departure) -> bool {
         let Some(source) = self.shared.source() else { return false };
         match &departure.current_fate() {
-            Fate::Moved(file) => source.database.id() == *file,
+            Fate::Moved(file) => source.database.id() == *file && !departure.misses_log(),
             Fate::Superseded(path) => *path == self.context.source.database && !self.has_left(),
             Fate::Deleted => false,
         }

@@ -78,8 +78,8 @@ pub(crate) struct Predecessor {
     pub checksums: Vec<u64>,
     /// The database's file has left the name, rather than being truncated or overwritten.
     pub has_moved: bool,
-    /// The `-wal` that it has left behind. `None` also if only its mirror was lost, and the file is still the same.
-    pub wal: Option<Version>,
+    /// The `-wal` or the journal that it has left behind. `None` also if only its mirror was lost, and the file is still the same.
+    pub log: Option<Version>,
     /// The end of its stream, if it was deleted or overwritten in this run rather than renamed.
     pub end_at_deletion: Option<StreamEnd>,
 }

@@ -147,8 +147,8 @@ impl Capture {
         // The stream of a renamed one may have the only copy of its rows, whatever becomes of the next file.
         let end_at_deletion = self.departure().filter(|it| !it.may_be_rename()).map(|it| it.end);
         let checksums = self.final_checksums(mirror);
-        let wal = self.shared.source().filter(|_| !end.is_rebuilt).and_then(|source| source.wal_version());
-        let predecessor = Predecessor { meta, checksums, has_moved: end.has_moved, wal, end_at_deletion };
+        let log = self.shared.source().filter(|_| !end.is_rebuilt).and_then(|source| source.log_version());
+        let predecessor = Predecessor { meta, checksums, has_moved: end.has_moved, log, end_at_deletion };
         lock(&setup.predecessors).insert(end.name.clone(), predecessor);
     }
 

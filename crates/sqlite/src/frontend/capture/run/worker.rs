@@ -39,8 +39,10 @@ const UNEXPLAINED_CHANGE: &str = "has changed outside SQLite's commits, so nothi
     given. Without one, it replicates the file if its structure is intact";
 const WAL_DELETED: &str = ", while it was still needed. Do not delete one that a crash has left, because it holds \
     commits. SQLite itself deletes that of a program which has lost its locks by copying its own open database file";
-const AWAITS_REPLACEMENT: &str = "its -wal was deleted with commits that the file lacks, so no response passes a gate \
-    until the file is replaced. Behind a gate, the next start restores those commits instead";
+const JOURNAL_DELETED: &str = ", while it was still needed. Do not delete one that a crash has left, because only it \
+    can undo the unfinished transaction";
+const AWAITS_REPLACEMENT: &str = "it has lost a -wal or a -journal that it needs, so no response passes a gate until the \
+    file is replaced. Behind a gate, the next start restores the stream's database instead";
 const COMMITS_DROPPED: &str = "is no longer captured, because SQLite has dropped commits from its -wal after a crash. Old \
     versions write a large transaction without checksums after ROLLBACK TO, so upgrade SQLite. The stream has those \
     commits. Behind a gate, the next start restores them and sets the file aside";
@@ -193,14 +195,14 @@ impl Worker {
         }));
     }
 
-    /// A restore deletes the `-wal` of a closed database, and replaces the file some time later. Nothing is confirmed
+    /// A restore deletes the log of a closed database, and replaces the file some time later. Nothing is confirmed
     /// meanwhile, but the program is stopped only if it opens the file, which lacks commits.
     fn await_replacement(&self, error: &CaptureError) {
         let (Some(source), Some(_)) = (&self.source, self.context.root()) else { return };
         let explained = Once::new();
         while source.reader().awaits_replacement() && !lock(&self.shared.queue).machine.is_finishing() {
             std::thread::sleep(REPLACEMENT_POLL);
-            if source.ending() == Some(Ending::WalLost) {
+            if source.ending() == Some(Ending::LogLost) {
                 self.save_stop(error);
                 explained.call_once(|| self.context.notice(AWAITS_REPLACEMENT));
             }
@@ -411,6 +413,10 @@ impl Worker {
         self.source.as_ref()?.reader().state.ending()
     }
 
+    fn has_lost_journal(&self) -> bool {
+        self.source.as_ref().is_some_and(|source| source.reader().has_lost_journal())
+    }
+
     /// Fails if capture cannot continue.
     fn require_running(&self) -> Result<()> {
         self.require_in_place()?;
@@ -422,13 +428,16 @@ impl Worker {
         if self.source.as_ref().is_some_and(|source| source.reader().has_dropped_commits) {
             return Err(self.context.error(Code::FileReplaced, COMMITS_DROPPED));
         }
-        let is_wal = ending == Ending::WalLost;
-        let path = self.context.source.sidecar(if is_wal { "-wal" } else { "" });
+        let (suffix, advice) = match ending {
+            Ending::LogLost if self.has_lost_journal() => ("-journal", JOURNAL_DELETED),
+            Ending::LogLost => ("-wal", WAL_DELETED),
+            _ => ("", ""),
+        };
+        let path = self.context.source.sidecar(suffix);
         let text = format!(
-            "is no longer captured, because {} was deleted or replaced{}. The next start restores the stream's \
+            "is no longer captured, because {} was deleted or replaced{advice}. The next start restores the stream's \
              database if necessary; with --adopt, the new file replaces that database",
-            path.display(),
-            if is_wal { WAL_DELETED } else { "" }
+            path.display()
         );
         Err(self.context.error(Code::FileReplaced, text))
     }
@@ -472,14 +481,15 @@ impl Worker {
 
     /// Whether the next start must prefer the stream. After an unexplained change or the loss of a `-wal`, a gate has
     /// confirmed only what the stream has. Without a gate the application has gone on confirming writes that only the
-    /// source has.
+    /// source has. A source that has lost its journal holds no committed state at all.
     fn is_overwritten(&self) -> bool {
         let is_unexplained = self.pause.as_ref().is_some_and(|pause| pause.kind() == Code::UnexplainedChange);
         let has_gate = self.context.setup.as_ref().is_some_and(|setup| setup.has_gate);
         let is_gated = || has_gate || lock(&self.shared.queue).has_issued_ticket;
         matches!(self.ending(), Some(Ending::Overwritten { was_open }) if was_open || self.context.root().is_none())
             || (is_unexplained && is_gated())
-            || (has_gate && self.ending() == Some(Ending::WalLost))
+            || (has_gate && self.ending() == Some(Ending::LogLost))
+            || self.has_lost_journal()
             || self.saved_overwritten
     }
 }

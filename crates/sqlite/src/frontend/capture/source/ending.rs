@@ -1,34 +1,54 @@
 //! Follows the events after a capture has ended, which show why it has, and whose logs are left.
 
 use super::mark::Mark;
+use super::needed_log::NeededLog;
 use super::reader::{Last, Reader};
 use super::state::{Changes, Ending};
 use super::successor::{NextWal, Successor};
+use super::wal::Wal;
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE};
 use crate::frontend::capture::platform::{Event, Part};
 use std::io;
 
 impl Reader {
-    /// A careful restore deletes the `-wal` of a closed database, and then replaces the file.
+    /// A careful restore deletes the log of a closed database, and then replaces the file.
     pub(super) fn apply_after_end(&mut self, event: Event) -> io::Result<()> {
         match event {
             Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.is_wal_open()?),
-            Event::Created(Part::Journal) => self.was_reopened = true,
+            Event::Created(Part::Journal) | Event::Written(Part::Journal) => self.was_reopened = true,
             Event::Written(Part::Database) if !self.was_reopened && self.is_copy_after_end()? => {
                 self.state.end(Ending::Overwritten { was_open: self.is_wal_open()? });
             }
             Event::Written(Part::Database) | Event::Closed(Part::Database) => {
                 self.was_reopened |= self.next_wal != NextWal::Missing;
             }
+            Event::Opened(Part::Wal, ref file) => self.next_wal_file = Some(file.clone()),
             _ => self.next_wal = self.next_wal.after(&event),
         }
+        // The file is whole again, and continues like one that has been away.
+        if self.has_wal_returned()? {
+            self.leave(self.is_wal_open()?);
+            self.needed_log = None;
+        }
         self.follow_logs(event)
+    }
+
+    fn has_wal_returned(&self) -> io::Result<bool> {
+        let is_awaited = self.state.ending() == Some(Ending::LogLost) && !self.was_reopened;
+        match (&self.needed_log, &self.next_wal_file) {
+            (Some(lost), Some(next)) if is_awaited => lost.is_in(&**next),
+            _ => Ok(false),
+        }
+    }
+
+    pub fn has_lost_journal(&self) -> bool {
+        self.state.ending() == Some(Ending::LogLost) && matches!(self.needed_log, Some(NeededLog::Journal(_)))
     }
 
     /// Whether the write that is being reported is no connection's.
     fn is_copy_after_end(&self) -> io::Result<bool> {
         Ok(match self.next_wal {
-            NextWal::Missing => matches!(self.last, Last::WalRemoved | Last::Closed),
+            NextWal::Missing => matches!(self.last, Last::WalRemoved | Last::Closed) || self.has_lost_journal(),
             NextWal::Idle => !self.has_next_connection()?,
             NextWal::BeingWritten => false,
         })
@@ -64,12 +84,12 @@ impl Reader {
         self.successor = Some(Successor::Empty);
     }
 
-    /// Whether the `-wal` was deleted from a database that has been closed ever since.
+    /// Whether a needed log was deleted from a database that has been closed ever since.
     pub fn awaits_replacement(&self) -> bool {
         // A descriptor alone is no connection, since a child inherits it. A commit through it sets `was_reopened`.
         let is_attached =
             self.wals().any(|wal| wal.is_attached().unwrap_or(true)) || self.has_next_connection().unwrap_or(true);
-        self.state.ending() == Some(Ending::WalLost) && !self.was_reopened && !self.has_dropped_commits && !is_attached
+        self.state.ending() == Some(Ending::LogLost) && !self.was_reopened && !self.has_dropped_commits && !is_attached
     }
 
     fn is_wal_open(&self) -> io::Result<bool> {
@@ -84,6 +104,8 @@ impl Reader {
         if self.mark_at_departure.is_none() {
             let mark = Mark::at_departure(self.wals().next(), &*self.database);
             self.mark_at_departure = Some(mark.unwrap_or(Mark::Unknown));
+            let in_place = || self.wal.as_ref().and_then(Wal::as_needed).or_else(|| self.journal.as_ref()?.as_needed());
+            self.needed_log = self.needed_log.clone().or_else(in_place);
         }
         self.state.end(Ending::Left { was_open });
     }

@@ -1,10 +1,12 @@
 //! Follows one rollback journal, from its creation to its deletion.
 
+use super::need::{Need, has_changed_page, is_unwritten_since};
+use super::needed_log::NeededLog;
 use super::state::{Changes, State};
-use crate::formats::first_page::{change_counter, database_pages};
+use crate::formats::first_page::{HEADER_BYTES, change_counter, database_pages};
 use crate::formats::journal_format::{Undo, free_leaves, has_header, super_journal, transaction_nonce};
 use crate::formats::reserved::is_encrypted;
-use crate::frontend::capture::platform::os::{Access, SHARED};
+use crate::frontend::capture::platform::os::{Access, SHARED, Version};
 use crate::frontend::capture::platform::{Files, Handle};
 use std::io;
 use std::sync::Arc;
@@ -52,6 +54,8 @@ pub(super) struct Journal {
     /// The change counter cannot show a reuse of this journal, because its earlier value is not certain.
     /// The doubt ends once its first transaction's nonce is known.
     is_in_doubt: bool,
+    /// With the database file at that comparison, if any write would change that.
+    need: Need<Option<Version>>,
 }
 
 impl Journal {
@@ -67,6 +71,8 @@ impl Journal {
     pub fn note_write(&mut self, state: &mut State) {
         self.may_be_abandoned |= self.is_closed;
         self.precedes_last_write = false;
+        self.need.note_connection();
+        self.need.note_new_pages();
         if self.has_written && self.is_in_doubt {
             state.miss();
         }
@@ -116,7 +122,58 @@ impl Journal {
         Ok(())
     }
 
+    /// Like [`Wal::check_need`](super::wal::Wal::check_need), for the journal of a writer that may have died. A transaction
+    /// that is still running writes the database file again, which voids the result.
+    pub fn check_need(&mut self, database: &dyn Handle, version: Option<Version>) -> io::Result<bool> {
+        let Some(file) = self.file.as_deref() else { return Ok(false) };
+        match self.need {
+            Need::No | Need::Superseded => return Ok(false),
+            Need::Yes(Some(known)) if version == Some(known) => {
+                return Ok(!has_header(file)? && database.version()? == known);
+            }
+            _ => self.need = Need::Unknown,
+        }
+        if !self.may_be_abandoned || !has_header(file)? {
+            return Ok(false);
+        }
+        if database.other_lock(SHARED)? != Access::Exclusive && !file.has_writer() {
+            // A writer without locks may be about to commit by deleting it. That one has the database open.
+            let is_needed = has_unfinished_writes(database, file, database.is_open_for_writing() == Some(false))?;
+            if !file.is_deleted() {
+                self.need = if is_needed { Need::Yes(version) } else { Need::No };
+            }
+        }
+        Ok(false)
+    }
+
+    /// Whether its deletion has left a part of a dead writer's transaction in the database file.
+    pub fn was_needed(&self, database: &dyn Handle) -> io::Result<bool> {
+        Ok(match (self.need, self.file.as_deref()) {
+            (Need::Yes(_), _) => true,
+            (Need::Unknown, Some(file)) if self.may_be_abandoned && self.is_closed => {
+                has_unfinished_writes(database, file, false)? && is_unwritten_since(database, file)?
+            }
+            _ => false,
+        })
+    }
+
+    pub fn as_needed(&self) -> Option<NeededLog> {
+        self.file.clone().filter(|_| matches!(self.need, Need::Yes(_))).map(NeededLog::Journal)
+    }
+
+    /// The database file was written, or may have been.
+    pub fn supersede(&mut self) {
+        self.need = Need::Superseded;
+    }
+
+    pub fn note_close(&mut self) {
+        self.is_closed = true;
+        self.need.note_connection();
+    }
+
     pub fn note_database_close(&mut self) {
+        // The writer may have died only now.
+        self.need.note_new_pages();
         self.may_be_abandoned = true;
     }
 
@@ -179,4 +236,16 @@ impl Journal {
         }
         Ok(Some(changes))
     }
+}
+
+/// Whether the journal's transaction has written a part of the database. Unless its writer `is_dead`, one that has begun
+/// its commit does not count.
+fn has_unfinished_writes(database: &dyn Handle, journal: &dyn Handle, is_dead: bool) -> io::Result<bool> {
+    // Its super-journal decides a transaction across several databases.
+    let Some(undo) = Undo::read(journal)?.filter(|undo| !undo.has_super_journal) else { return Ok(false) };
+    let mut header = [0; HEADER_BYTES];
+    database.read_at(&mut header, 0)?;
+    // Only a commit writes the first page. Encryption changes even a page that a rollback has restored.
+    let may_be_whole = !is_dead && (is_encrypted(&header) || has_changed_page(database, journal, &undo, ..=1)?);
+    Ok(!may_be_whole && has_changed_page(database, journal, &undo, ..)?)
 }

@@ -3,7 +3,6 @@
 //! `reader` keeps the `state` up to date from events, a `wal` and a `journal`. A `comparison` reads a committed state
 //! when frames alone cannot continue. Every system call goes through [`Files`].
 
-mod backfill;
 mod blank_frame;
 mod comparison;
 mod deleted;
@@ -12,7 +11,10 @@ mod ending;
 mod frames;
 mod index;
 mod journal;
+mod journal_end;
 mod mark;
+mod need;
+mod needed_log;
 mod orphan;
 mod pause;
 mod reader;
@@ -31,6 +33,7 @@ pub(super) use frames::Span;
 pub use frames::read_published;
 pub(super) use index::Index;
 pub(super) use mark::Mark;
+pub(super) use needed_log::NeededLog;
 pub(super) use reader::Depth;
 pub(super) use slots::Slots;
 pub(super) use state::{Changes, Ending, Stray};
@@ -134,16 +137,16 @@ impl Source {
         self.reader().state.end(Ending::Overwritten { was_open });
     }
 
-    /// That of the `-wal` which it has followed last.
-    pub fn wal_version(&self) -> Option<Version> {
-        self.reader().wal_file()?.version().ok()
+    /// That of the `-wal` or the journal which it has followed last.
+    pub fn log_version(&self) -> Option<Version> {
+        let reader = self.reader();
+        reader.wal_file().or(reader.journal_file())?.version().ok()
     }
 
-    /// For a file that has replaced a database with this `-wal`. A restore may delete that afterwards, which loses nothing.
-    pub fn note_earlier_wal(&self, earlier: Version) -> io::Result<()> {
-        let is_older = self.wal_version() == Some(earlier) && earlier.changed_at <= self.database.version()?.changed_at;
-        if let Some(wal) = self.reader().wal.as_mut().filter(|_| is_older) {
-            wal.note_certain_write();
+    /// For a file that has replaced a database with this log. A restore may delete that afterwards, which loses nothing.
+    pub fn note_earlier_log(&self, earlier: Version) -> io::Result<()> {
+        if self.log_version() == Some(earlier) && earlier.changed_at <= self.database.version()?.changed_at {
+            self.reader().supersede_logs();
         }
         Ok(())
     }

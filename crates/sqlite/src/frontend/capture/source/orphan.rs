@@ -22,6 +22,11 @@ impl Reader {
         let is_orphan = wal.file.as_ref().is_some_and(|file| file.has_writer() || (is_close && is_attached));
         self.with_wal(|wal, pass| wal.end(is_close, pass))?;
         let Some(wal) = self.wal.take() else { return Ok(()) };
+        if self.state.ending().is_some() && self.needed_log.is_none() {
+            self.needed_log = wal.as_needed();
+        }
+        // A connection has written the file without the lost commits, so no replacement is to be expected.
+        self.was_reopened |= self.state.ending() == Some(Ending::LogLost) && wal.last_unsaved.is_some();
         // SQLite closes it first. Otherwise a connection can go on, and only an orphan with a wal-index shows its commits.
         let is_hidden = wal.file.is_none() || wal.shm.is_none() || is_attached != is_orphan;
         let is_seen_to_close = self.last == Last::WalClosed && self.state.ending().is_none();
@@ -35,12 +40,24 @@ impl Reader {
         Ok(())
     }
 
-    /// See [`Wal::check_backfill`](super::wal::Wal::check_backfill).
-    pub(super) fn check_backfill(&mut self, version: Option<Version>) -> io::Result<()> {
+    pub(super) fn end_replaced_wal(&mut self) -> io::Result<()> {
+        if self.wal_file().is_some_and(|file| file.is_deleted()) {
+            self.end_wal()?;
+        }
+        if self.state.ending().is_some() {
+            self.state.drop_rest();
+            self.next_wal = NextWal::Idle;
+        }
+        Ok(())
+    }
+
+    /// See [`Wal::check_need`](super::wal::Wal::check_need).
+    pub(super) fn check_wal_need(&mut self, version: Option<Version>) -> io::Result<()> {
         if let (None, Some(wal)) = (self.state.ending(), &mut self.wal)
-            && wal.check_backfill(&*self.database, version)?
+            && wal.check_need(&*self.database, version)?
         {
-            self.state.end(Ending::WalLost);
+            self.needed_log = wal.as_needed();
+            self.state.end(Ending::LogLost);
             // A restore may be copying its own `-wal` over it.
             self.next_wal = NextWal::Idle;
         }
@@ -54,7 +71,7 @@ impl Reader {
             let is_open = orphan.wal.is_open()?;
             let has_grown = orphan.wal.has_grown(orphan.bytes)?;
             if has_grown {
-                self.state.end(Ending::WalLost);
+                self.state.end(Ending::LogLost);
                 self.was_reopened = true;
             }
             // Its commits are read if the database is deleted too.

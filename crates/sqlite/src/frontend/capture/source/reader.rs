@@ -6,11 +6,12 @@
 use super::frames::Span;
 use super::journal::Journal;
 use super::mark::Mark;
+use super::needed_log::NeededLog;
 use super::stamp::{Baseline, Stamp};
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
 use super::successor::{NextWal, Successor};
 use super::wal::{Orphan, Pass, Wal};
-use crate::formats::first_page::{HEADER_BYTES, change_counter, has_auto_vacuum};
+use crate::formats::first_page::{HEADER_BYTES, change_counter};
 use crate::frontend::capture::platform::os::{Identity, Version};
 use crate::frontend::capture::platform::{Event, Files, Handle, Logs, Part};
 use std::io;
@@ -69,7 +70,7 @@ pub(crate) struct Reader {
     pub(super) is_counter_checked: bool,
     /// SQLite truncates the file after it has deleted the journal. So a write that is the very next event counts as
     /// that, and the database must then turn out smaller than this many pages.
-    may_shrink_from: Option<u32>,
+    pub(super) may_shrink_from: Option<u32>,
     pub(super) shrunk_from: Option<u32>,
     /// No journal has ended since the last write, which may therefore be of a transaction without one.
     pub(super) has_unjournaled_write: bool,
@@ -101,6 +102,9 @@ pub(crate) struct Reader {
     /// A connection has followed the end.
     pub(super) was_reopened: bool,
     pub(super) next_wal: NextWal,
+    pub(super) next_wal_file: Option<Arc<dyn Handle>>,
+    /// The log that the file needed at the end.
+    pub needed_log: Option<NeededLog>,
     /// SQLite's recovery has taken commits from the file, which has ended the capture.
     pub has_dropped_commits: bool,
     /// The last file that has taken the name. Later events are that file's.
@@ -113,7 +117,7 @@ pub(crate) struct Reader {
     /// No event has reported a write since this stamp.
     quiet_stamp: Option<Stamp>,
     /// Events have shown every write before this stamp.
-    baseline: Option<Baseline>,
+    pub(super) baseline: Option<Baseline>,
 }
 
 impl Reader {
@@ -152,6 +156,8 @@ impl Reader {
             was_used: false,
             was_reopened: false,
             next_wal: NextWal::Missing,
+            next_wal_file: None,
+            needed_log: None,
             has_dropped_commits: false,
             successor: None,
             mark_at_departure: None,
@@ -199,7 +205,9 @@ impl Reader {
         let baseline = Baseline { stamp, is_settled };
         let has_changed_quietly = self.quiet_stamp.replace(stamp).is_some_and(|earlier| earlier != stamp);
         let has_known_logs = self.check_logs()?;
-        self.check_backfill(stamp.version.filter(|_| is_settled))?;
+        let settled = stamp.version.filter(|_| is_settled);
+        self.check_wal_need(settled)?;
+        self.check_journal_need(settled)?;
         let events = self.files.events()?;
         // A writer in another mount, or on another machine, causes no events.
         let has_hidden_log = !has_known_logs && events.is_empty();
@@ -365,8 +373,10 @@ impl Reader {
             Event::Written(Part::Database) => self.note_write(),
             Event::Closed(Part::Database) => self.note_close()?,
             Event::Created(Part::Wal) => {
+                // A rename can put another one in its place.
                 if self.wal.is_some() {
                     self.state.miss();
+                    self.end_replaced_wal()?;
                 }
                 self.orphans.iter_mut().for_each(|orphan| orphan.is_outdated = true);
                 self.wal = Some(Wal::created(self.shm.clone()));
@@ -394,10 +404,10 @@ impl Reader {
             other => match (other, &mut self.wal, &mut self.journal) {
                 (Event::Opened(Part::Wal, file), Some(wal), _) => wal.file = Some(file),
                 (Event::Written(Part::Index), Some(wal), _) => wal.note_index_write(),
-                (Event::Closed(Part::Wal), Some(wal), _) => wal.backfill.note_connection(),
+                (Event::Closed(Part::Wal), Some(wal), _) => wal.need.note_connection(),
                 (Event::Opened(Part::Journal, file), _, Some(journal)) => journal.file = Some(file),
                 (Event::Written(Part::Journal), _, Some(journal)) => journal.note_write(&mut self.state),
-                (Event::Closed(Part::Journal), _, Some(journal)) => journal.is_closed = true,
+                (Event::Closed(Part::Journal), _, Some(journal)) => journal.note_close(),
                 _ => {}
             },
         }
@@ -447,6 +457,7 @@ impl Reader {
         self.quiet_stamp = None;
         self.has_seen_write = true;
         self.wal.iter_mut().for_each(Wal::note_certain_write);
+        self.journal.iter_mut().for_each(Journal::supersede);
         // It may be a checkpoint of that log, and so is no copy over the file.
         if self.connections == Connections::WithoutLog {
             return self.note_hidden_write();
@@ -501,7 +512,7 @@ impl Reader {
         if let Some(wal) = &mut self.wal {
             // Connections with different wal-indexes overwrite each other's frames.
             if self.shm.is_none() && wal.is_attached()? {
-                self.state.end(Ending::WalLost);
+                self.state.end(Ending::LogLost);
                 self.was_reopened = true;
             }
             if wal.shm.is_some() {
@@ -514,23 +525,9 @@ impl Reader {
         Ok(())
     }
 
-    fn end_journal(&mut self) -> io::Result<()> {
-        let Some(journal) = self.journal.take() else { return Ok(()) };
-        self.journal_deletions += 1;
-        let sees_closes = self.state.ending().is_none() || self.files.watches_inode(self.database.id());
-        let precedes_deletion = self.state.ending().is_none() && self.database.is_deleted();
-        if !journal.has_ended_whole(sees_closes, precedes_deletion)? {
-            self.state.change(&Changes::torn());
-        }
-        let Some(mut changes) = journal.end(self.counter)? else { return Ok(()) };
-        self.counter = self.counter.wrapping_add(1);
-        self.is_counter_checked = false;
-        changes.has_miss |= self.shrunk_from.take().is_some_and(|pages| changes.size_min >= Some(pages));
-        if self.baseline.as_ref().is_some_and(|baseline| has_auto_vacuum(&baseline.stamp.header)) {
-            self.may_shrink_from = changes.size_min;
-        }
-        self.state.change(&changes);
-        Ok(())
+    pub(super) fn supersede_logs(&mut self) {
+        self.wal.iter_mut().for_each(Wal::supersede);
+        self.journal.iter_mut().for_each(Journal::supersede);
     }
 
     /// Continues with these logs after a loss of events.
@@ -544,7 +541,7 @@ impl Reader {
         }
         if has_changed {
             self.state.change(&Changes { has_miss: true, ..Changes::torn() });
-            self.wal.iter_mut().for_each(Wal::note_certain_write);
+            self.supersede_logs();
             self.note_hidden_write();
         }
         let id = |file: Option<&Arc<dyn Handle>>| file.map(|file| file.id());

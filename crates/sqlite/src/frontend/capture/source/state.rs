@@ -25,8 +25,8 @@ pub(crate) enum Ending {
     /// The file is in place, but was emptied or holds another database.
     Overwritten { was_open: bool },
     /// The `-wal` or the `-shm` was deleted with commits that the file lacks, or under a connection that goes on. Or
-    /// a recovery has dropped such commits.
-    WalLost,
+    /// a recovery has dropped such commits, or the journal of an unfinished transaction was deleted.
+    LogLost,
 }
 
 /// A write to the database file that neither a journal nor a checkpoint explains.
@@ -145,10 +145,10 @@ impl State {
         self.change(&Changes::miss());
     }
 
-    /// The first reason stays. Only a lost `-wal` can turn out to be the first step of a replacement.
+    /// The first reason stays. Only a lost log can turn out to be the first step of a replacement.
     pub fn end(&mut self, ending: Ending) {
         match self {
-            Self::Ended { ending: earlier @ Ending::WalLost, .. } => *earlier = ending,
+            Self::Ended { ending: earlier @ Ending::LogLost, .. } => *earlier = ending,
             Self::Ended { .. } => {}
             _ => {
                 let rest = std::mem::replace(self, Self::Following(Vec::new()));

@@ -3,10 +3,12 @@
 //! No lock keeps SQLite from resetting the file, which overwrites frames. The wal-index counts commits, and so shows
 //! whether any were lost.
 
-use super::backfill::{Backfill, is_cut_short, lacks_page};
+mod unsaved;
+
 use super::blank_frame::{BlankFrame, Fate};
 use super::frames::Span;
 use super::index::{ATTACHED, CHECKPOINT, Index, WRITE};
+use super::need::Need;
 use super::state::{Changes, Ending, State, Stray};
 use crate::formats::wal_format::{Accept, Chain, Transaction};
 use crate::frontend::capture::decide::evidence::{Evidence, Unpublished};
@@ -15,6 +17,7 @@ use crate::frontend::capture::platform::{Files, Handle};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use unsaved::Unsaved;
 
 /// What events have shown during some time.
 #[derive(Debug, Clone, Copy, Default)]
@@ -83,7 +86,10 @@ pub(super) struct Wal {
     pub is_overtaken: bool,
     /// See [`Fate::Dropped`].
     pub has_dropped_commits: bool,
-    pub backfill: Backfill,
+    pub need: Need<Unsaved>,
+    /// What the database file lacked before its last writes, if only those have followed. A reset would have come after
+    /// them, so they were no checkpoint of these frames if the frames are gone.
+    pub last_unsaved: Option<Chain>,
     blank_frame: Option<BlankFrame>,
     cursor: Option<Chain>,
     /// The wal-index's count of commits at the cursor, if that is known.
@@ -127,7 +133,8 @@ impl Wal {
 
     pub fn note_write(&mut self, has_shm: bool) {
         self.is_private = !has_shm;
-        self.backfill.note_connection();
+        self.need.note_connection();
+        self.last_unsaved = None;
         self.is_used = true;
         self.search = None;
     }
@@ -135,6 +142,7 @@ impl Wal {
     pub fn note_database_close(&mut self) {
         self.activity.has_closed_database = true;
         self.has_closed_since_read = true;
+        self.last_unsaved = None;
         self.blank_frame.iter_mut().for_each(|blank| blank.may_be_closed = true);
     }
 
@@ -143,14 +151,9 @@ impl Wal {
         self.blank_frame.iter_mut().for_each(|blank| blank.may_be_saved = true);
     }
 
-    /// An event has shown a write to the database file, or may be lost. A new change time alone can be a `chmod`.
-    pub fn note_certain_write(&mut self) {
-        self.backfill = Backfill::Superseded;
-    }
-
     /// SQLite writes the `-shm` with a system call only to clear or extend it.
     pub fn note_index_write(&mut self) {
-        self.backfill.note_connection();
+        self.need.note_connection();
         self.blank_frame.iter_mut().for_each(BlankFrame::note_index_write);
         if self.is_used || self.count != Some(0) {
             self.count = None;
@@ -241,7 +244,7 @@ impl Wal {
         // Anything may write a closed file, and a writer with a private wal-index shows its checkpoints nowhere.
         let is_explained = is_checkpoint && (has_stayed_open || !activity.has_closed_database);
         if is_explained {
-            self.backfill.note_connection();
+            self.need.note_connection();
         }
         if has_stayed_open && !is_checkpoint && !pass.files.has_unlocked_user() {
             pass.state.change(&Changes::stray(Stray::WhileOpen));
@@ -288,7 +291,7 @@ impl Wal {
 
     fn note_dropped_commits(&mut self, pass: &mut Pass<'_>) {
         self.has_dropped_commits = true;
-        pass.state.end(Ending::WalLost);
+        pass.state.end(Ending::LogLost);
     }
 
     /// Returns `false`, and changes nothing, if commits may be missing.
@@ -408,7 +411,7 @@ impl Wal {
             }
             self.all = Some(transaction.clone().merged_onto(self.all.take()));
         }
-        self.backfill.note_commit();
+        self.need.note_new_pages();
         self.cursor = Some(span.end);
         self.is_used = true;
         pass.state.push(span);
@@ -496,48 +499,6 @@ impl Wal {
         })
     }
 
-    /// Compares the two files if that is due, and returns whether a truncation has lost commits. `version` is that of
-    /// the database file, if any write would change it.
-    ///
-    /// Every commit that precedes the last event must have been read. The file can then have a later page only from a
-    /// checkpoint whose event is still to come, and voids the result.
-    pub fn check_backfill(&mut self, database: &dyn Handle, version: Option<Version>) -> io::Result<bool> {
-        let Some(file) = self.file.clone() else { return Ok(false) };
-        let is_lacking = match self.backfill {
-            Backfill::Complete => return Ok(false),
-            Backfill::Superseded if !self.is_open()? => return Ok(false),
-            Backfill::Lacking { wal_bytes, database: Some(known) } if version == Some(known) => {
-                // In this order, because SQLite truncates a `-wal` only after its checkpoint.
-                if is_cut_short(&*file, wal_bytes)? {
-                    return Ok(database.version()? == known);
-                }
-                Some(true)
-            }
-            _ if self.has_unreadable_commit || self.is_overtaken || self.may_be_closing => None,
-            // After a deletion, the difference may be a later connection's.
-            _ => self.has_page_to_backfill(database)?.filter(|_| !file.is_deleted()),
-        };
-        self.backfill = match (is_lacking, &self.all) {
-            (None, _) => Backfill::Unknown,
-            (Some(true), Some(all)) => Backfill::Lacking { wal_bytes: all.end.offset(), database: version },
-            (Some(_), _) => Backfill::Complete,
-        };
-        Ok(false)
-    }
-
-    fn has_page_to_backfill(&self, database: &dyn Handle) -> io::Result<Option<bool>> {
-        let (Some(file), Some(all)) = (&self.file, &self.all) else { return Ok(Some(false)) };
-        lacks_page(database, &**file, all, self.index)
-    }
-
-    /// Whether the database file lacked commits at the deletion. Every commit must have been published and read.
-    fn was_needed(&self, database: &dyn Handle) -> io::Result<bool> {
-        let Some(file) = self.file.as_ref().filter(|_| self.backfill == Backfill::Unknown) else { return Ok(false) };
-        let differs = self.has_page_to_backfill(database)? == Some(true);
-        // The deletion has set the change time. A later write to the database file may explain the difference.
-        Ok(differs && database.version()?.changed_at < file.version()?.changed_at)
-    }
-
     /// Reads the rest of a deleted `-wal`. `is_close` says that the `-shm` went first, as in SQLite's last close.
     pub fn end(&mut self, is_close: bool, pass: &mut Pass<'_>) -> io::Result<()> {
         self.activity.has_closed_database &= !is_close || self.activity.has_rebuilt_index;
@@ -547,15 +508,11 @@ impl Wal {
         let is_saved = self.index.backfilled >= self.index.frames();
         let is_all_read = !self.has_leftover()?;
         let is_plain_close = is_all_read && is_close && is_saved && self.count.is_some();
-        let is_own_index = self.index.end.is_some() && self.index.end == self.cursor;
-        // A connection that has outlasted the deletion may have made a checkpoint since.
-        let was_lacking = matches!(self.backfill, Backfill::Lacking { .. }) && !(is_saved && is_own_index);
-        if was_lacking
-            || (is_all_read && is_own_index && self.was_needed(pass.database)?)
+        if self.was_needed(pass.database, is_all_read)?
             || (!is_saved && self.file.as_ref().is_some_and(|file| file.has_writer()))
         {
-            pass.state.end(Ending::WalLost);
-        } else if self.backfill == Backfill::Superseded || (!is_plain_close && (has_checkpointed || self.is_used)) {
+            pass.state.end(Ending::LogLost);
+        } else if self.need == Need::Superseded || (!is_plain_close && (has_checkpointed || self.is_used)) {
             pass.state.miss();
         }
         Ok(())

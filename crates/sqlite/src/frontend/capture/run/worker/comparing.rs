@@ -1,7 +1,7 @@
 //! Logs what has changed in a source as one commit, when its frames cannot continue.
 
 use super::Worker;
-use crate::formats::first_page::is_other_database;
+use crate::formats::first_page::{is_in_wal_mode, is_other_database};
 use crate::frontend::capture::context::Result;
 use crate::frontend::capture::decide::evidence::Evidence;
 use crate::frontend::capture::decide::machine::{Obstacle, Outcome};
@@ -75,7 +75,9 @@ impl Worker {
         let [before, after] = image.first_pages()?;
         let unnamed = Vec::from_iter(difference.overwritten.iter().filter(|page| !image.is_named(changes, **page)));
         let may_be_copy = matches!(changes.stray, Stray::MayBeCommit | Stray::WhileClosed);
-        if !unnamed.is_empty() || (may_be_copy && !difference.pages.is_empty()) {
+        // A journal names its pages, even if it was deleted in the middle of its transaction.
+        let may_be_torn = changes.may_be_torn && !is_in_wal_mode(&image.snapshot.view.header);
+        if !unnamed.is_empty() || ((may_be_copy || may_be_torn) && !difference.pages.is_empty()) {
             let uses = image.references(context)?;
             // A rollback without a journal file leaves its traces in free pages.
             let is_free = |page| !image.is_resized() && uses.as_ref().is_some_and(|uses| uses.is_free(page));

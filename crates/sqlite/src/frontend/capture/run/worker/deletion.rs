@@ -21,7 +21,7 @@ impl Worker {
     /// Precedes the stop, so that responses wait meanwhile.
     pub(super) fn log_commits_before_deletion(&self) {
         // If the database follows its `-wal`, no response needs a reset, and no state may be written into its folder.
-        if self.context.root().is_some() && self.ending() == Some(Ending::WalLost) {
+        if self.context.root().is_some() && self.ending() == Some(Ending::LogLost) {
             std::thread::sleep(DELETION_GAP);
         }
         lock(&self.shared.queue).poll(Depth::Thorough);

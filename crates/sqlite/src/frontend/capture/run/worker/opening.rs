@@ -174,8 +174,8 @@ impl Worker {
             None if view.pages > 0 || self.context.is_blank.load(Ordering::SeqCst) => {}
             _ => return Ok(None),
         }
-        if let Some(wal) = self.context.predecessor().and_then(|predecessor| predecessor.wal) {
-            source.note_earlier_wal(wal)?;
+        if let Some(log) = self.context.predecessor().and_then(|predecessor| predecessor.log) {
+            source.note_earlier_log(log)?;
         }
         source.reader().was_used |= is_locked || self.context.source.sidecar("-shm").exists();
         self.source = Some(source);

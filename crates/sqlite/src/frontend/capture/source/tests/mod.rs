@@ -5,7 +5,7 @@
 mod bytes;
 mod deletions;
 mod kernel;
-mod lost_wals;
+mod lost_logs;
 mod program;
 
 use super::*;
@@ -140,7 +140,7 @@ impl Run {
 
     fn reopen(&mut self, is_cause: impl Fn(&Action) -> bool) {
         let has_cause = self.kernel.world().program.actions[1..].iter().any(is_cause);
-        let has_lost_wal = self.source.reader().state.ending() == Some(Ending::WalLost);
+        let has_lost_wal = self.source.reader().state.ending() == Some(Ending::LogLost);
         self.require(has_cause && !has_lost_wal, "only a replacement ends a capture");
         self.kernel.distrust_events();
         self.source = Source::open(self.kernel.clone()).unwrap().unwrap();

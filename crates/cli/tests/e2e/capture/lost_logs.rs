@@ -1,0 +1,172 @@
+//! A log that the database needs is taken away in other ways than by the deletion of a `-wal`.
+
+use super::closing::unseen;
+use super::directories::confirm;
+use super::gate::Gated;
+use super::leftover_logs::{BACKUP, EXCLUSIVE, WAL_FILES, assert_backup_is_protected, confirm_and_kill, remove, start};
+use super::place::Place;
+use super::site::{ROWS, insert};
+use super::vacated::{LIVE, rename};
+use crate::content::stock_write;
+use crate::fixture::text;
+use crate::session::Session;
+use std::fs;
+
+const JOURNAL: &str = "data/app.db-journal";
+const NEW_NAME: &str = "data/new.db";
+const FILL: &str = "CREATE TABLE large AS WITH RECURSIVE c (i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM c WHERE i < 300) \
+    SELECT 'old' AS state, randomblob(2000) AS b FROM c";
+/// It outgrows its cache, and leaves the structure intact.
+const UNFINISHED: [&str; 3] = ["PRAGMA cache_size = 10", "BEGIN", "UPDATE large SET state = 'new'"];
+const STATES: &str = "SELECT group_concat(DISTINCT state) FROM large";
+
+fn start_with_hot_journal(setting: &str) -> (Place, Gated) {
+    let (place, gated) = start("DELETE", "UPDATE u SET n = 8");
+    stock_write(&place.path(LIVE), FILL);
+    confirm_and_kill(&place, &gated, &[&[setting][..], &UNFINISHED].concat());
+    confirm(&gated);
+    (place, gated)
+}
+
+/// Regression: the deletion passed for a commit, so a part of the transaction was replicated.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn removal_of_a_hot_journal_is_no_commit() {
+    for (setting, deletes) in [
+        ("PRAGMA journal_mode = DELETE", true),
+        ("PRAGMA journal_mode = DELETE", false),
+        ("PRAGMA journal_mode = PERSIST", true),
+        (EXCLUSIVE, true),
+    ] {
+        let (place, mut gated) = start_with_hot_journal(setting);
+        if deletes {
+            remove(&place, &[JOURNAL]);
+        } else {
+            fs::write(place.path(JOURNAL), "").unwrap();
+            gated.capture.wait_for("until the file is replaced");
+        }
+        stock_write(&place.path(LIVE), &insert(2));
+        gated.capture.ends(1, "-journal was deleted");
+        assert_eq!(place.sql("URL data/", LIVE, STATES).ok(), "old\n", "{setting} {deletes}");
+    }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn hot_journal_can_be_deleted_before_the_file_is_replaced() {
+    type Transfer = fn(&Place, &str, &str);
+    let copy: Transfer = |place, from, to| _ = fs::copy(place.path(from), place.path(to)).expect("it can be copied");
+    for transfer in [copy, rename] {
+        let (place, mut gated) = start_with_hot_journal("PRAGMA journal_mode = DELETE");
+        remove(&place, &[JOURNAL]);
+        gated.capture.wait_for("until the file is replaced");
+        transfer(&place, BACKUP, LIVE);
+        assert_backup_is_protected(&place, gated, "");
+    }
+}
+
+/// Regression: what the transaction had written so far was replicated.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn transaction_whose_journal_is_deleted_is_not_replicated_while_it_runs() {
+    let (place, mut gated) = start("DELETE", "UPDATE u SET n = 8");
+    stock_write(&place.path(LIVE), FILL);
+    let mut writer = Session::python();
+    writer.open("main", text(&place.path(LIVE))).unwrap();
+    writer.all(&UNFINISHED);
+    confirm(&gated);
+    remove(&place, &[JOURNAL]);
+    gated.capture.wait_for("has no journal that would show");
+    place.run("db restore --detached URL/app.db copy.db").ok();
+    assert_eq!(crate::content::stock(&place.path("copy.db"), STATES), "old\n");
+}
+
+/// Regression: the next connection's checkpoint passed for that of the lost commit.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_that_is_emptied_just_before_the_next_connection_is_lost() {
+    let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+    confirm_and_kill(&place, &gated, &[&insert(2)]);
+    unseen(&gated, || {
+        fs::write(place.path(WAL_FILES[0]), "").unwrap();
+        stock_write(&place.path(LIVE), &insert(3));
+    });
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.sql("URL data/", LIVE, ROWS).ok(), "1,2\n");
+}
+
+/// Regression: its commit was lost without a deletion.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_that_an_older_one_replaces_is_lost() {
+    let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+    confirm_and_kill(&place, &gated, &[&insert(2)]);
+    fs::copy(place.path(WAL_FILES[0]), place.path("older-wal")).unwrap();
+    confirm_and_kill(&place, &gated, &[&insert(3)]);
+    rename(&place, "older-wal", WAL_FILES[0]);
+    stock_write(&place.path(LIVE), &insert(4));
+    gated.capture.ends(1, "file_replaced");
+    assert_eq!(place.sql("URL data/", LIVE, ROWS).ok(), "1,2,3\n");
+}
+
+/// Regression: the program was stopped, although nothing was lost.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_can_return_before_the_next_connection() {
+    for is_copy in [false, true] {
+        let (place, mut gated) = start("WAL", "UPDATE u SET n = 8");
+        confirm_and_kill(&place, &gated, &[&insert(2)]);
+        rename(&place, WAL_FILES[0], "kept-wal");
+        gated.capture.wait_for("until the file is replaced");
+        if is_copy {
+            fs::copy(place.path("kept-wal"), place.path(WAL_FILES[0])).unwrap();
+        } else {
+            rename(&place, "kept-wal", WAL_FILES[0]);
+        }
+        confirm_and_kill(&place, &gated, &[&insert(3)]);
+        assert_eq!(place.restored("URL/app.db"), "1,2,3", "{is_copy}");
+        gated.capture.stop();
+    }
+}
+
+/// Regression: no start restored the old name, although only its stream had the confirmed row.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_of_a_file_that_has_lost_its_wal_counts_as_a_deletion() {
+    let moves: [fn(&Place); 3] = [
+        |place| {
+            remove(place, &WAL_FILES);
+            rename(place, LIVE, NEW_NAME);
+        },
+        |place| {
+            rename(place, LIVE, NEW_NAME);
+            remove(place, &WAL_FILES);
+        },
+        |place| {
+            for suffix in ["", "-wal", "-shm"] {
+                rename(place, &format!("{LIVE}{suffix}"), &format!("{NEW_NAME}{suffix}"));
+            }
+            remove(place, &["data/new.db-wal", "data/new.db-shm"]);
+        },
+    ];
+    for (number, make_move) in moves.into_iter().enumerate() {
+        let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+        confirm_and_kill(&place, &gated, &[&insert(2)]);
+        unseen(&gated, || make_move(&place));
+        stock_write(&place.path(NEW_NAME), &insert(3));
+        confirm(&gated);
+        drop(gated);
+        assert_eq!(place.sql("URL new/", "new/app.db", ROWS).ok(), "1,2\n", "{number}");
+    }
+}
+
+/// Regression: the same, although the new name had a part of a transaction.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_of_a_file_without_its_hot_journal_counts_as_a_deletion() {
+    let (place, gated) = start_with_hot_journal("PRAGMA journal_mode = DELETE");
+    rename(&place, LIVE, NEW_NAME);
+    confirm(&gated);
+    drop(gated);
+    assert_eq!(place.sql("URL new/", "new/app.db", STATES).ok(), "old\n");
+}

@@ -125,6 +125,10 @@ pub(crate) fn is_database(files: &impl Files, path: &Path) -> bool {
     content(files, path).is_ok_and(|content| content.is_none())
 }
 
+pub(crate) fn is_incomplete(files: &impl Files, path: &Path) -> bool {
+    content(files, path).is_ok_and(|content| content == Some(Uncovered::Incomplete))
+}
+
 fn classify(header: &[u8], file_bytes: u64, has_journal: impl FnOnce() -> bool) -> Option<Uncovered> {
     if header.is_empty() {
         return Some(Uncovered::Empty);

@@ -9,6 +9,7 @@ use super::site::{ROWS, insert};
 use crate::content::stock_write;
 use crate::fixture::wait_for;
 use std::fs::{self, File};
+use std::io::Write as _;
 use std::os::fd::AsRawFd as _;
 use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
@@ -276,4 +277,31 @@ fn abandoned_download_that_is_renamed_over_a_database_is_not_confirmed() {
     gated.capture.wait_for("is damaged");
     assert_silent(&client);
     assert_eq!(place.restored("URL/main.db"), "1");
+}
+
+/// Regression: the start put the old name's database in its place, to which the program then appended the rest.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn appended_download_can_reuse_the_name_of_a_renamed_database_and_outlast_a_restart() {
+    for begins_empty in [false, true] {
+        let (place, gated, remote) = start("", "DELETE");
+        create(&place, NEW, 1);
+        confirm(&gated);
+        fs::rename(place.path(NEW), place.path("data/first.db")).unwrap();
+        confirm(&gated);
+        if begins_empty {
+            File::create(place.path(NEW)).unwrap();
+            confirm(&gated);
+        }
+        unseen(&gated, || fs::write(place.path(NEW), &remote[..CHUNK_BYTES])).unwrap();
+        confirm(&gated);
+        gated.capture.stop();
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        let file = File::options().append(true).open(place.path(NEW)).unwrap();
+        (&file).write_all(&remote[CHUNK_BYTES..]).unwrap();
+        confirm(&gated);
+        assert!(fs::read(place.path(NEW)).unwrap() == remote, "{begins_empty}");
+        assert_eq!(place.restored("URL/new.db"), "7");
+    }
 }

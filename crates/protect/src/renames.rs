@@ -150,7 +150,7 @@ impl Renames {
     pub fn note_departure(&self, name: &str, departure: Departure) {
         let departed = &mut self.state.locked().departed;
         departed.remove(name);
-        if departure.may_be_rename() {
+        if departure.may_become_rename() {
             departed.insert(name.to_owned(), (departure, Instant::now()));
             self.has_work.notify_all();
         }

@@ -11,6 +11,7 @@ use crate::content::stock_write;
 use crate::fixture::text;
 use crate::session::Session;
 use std::fs;
+use std::time::Duration;
 
 const JOURNAL: &str = "data/app.db-journal";
 const NEW_NAME: &str = "data/new.db";
@@ -146,6 +147,8 @@ fn rename_of_a_file_that_has_lost_its_wal_counts_as_a_deletion() {
             for suffix in ["", "-wal", "-shm"] {
                 rename(place, &format!("{LIVE}{suffix}"), &format!("{NEW_NAME}{suffix}"));
             }
+            // The rename changes the file's time, which must precede that of the deletion.
+            std::thread::sleep(Duration::from_millis(20));
             remove(place, &["data/new.db-wal", "data/new.db-shm"]);
         },
     ];
@@ -153,6 +156,10 @@ fn rename_of_a_file_that_has_lost_its_wal_counts_as_a_deletion() {
         let (place, gated) = start("WAL", "UPDATE u SET n = 8");
         confirm_and_kill(&place, &gated, &[&insert(2)]);
         unseen(&gated, || make_move(&place));
+        if number == 2 {
+            // After an earlier write, nothing would show that SQLite has not deleted it.
+            confirm(&gated);
+        }
         stock_write(&place.path(NEW_NAME), &insert(3));
         confirm(&gated);
         drop(gated);
@@ -169,4 +176,68 @@ fn rename_of_a_file_without_its_hot_journal_counts_as_a_deletion() {
     confirm(&gated);
     drop(gated);
     assert_eq!(place.sql("URL new/", "new/app.db", STATES).ok(), "old\n");
+}
+
+#[track_caller]
+fn assert_renamed(place: &Place, gated: Gated, rows: &str, case: &str) {
+    confirm(&gated);
+    let mut capture = gated.capture;
+    capture.wait_for("app.db is replicated as new.db");
+    drop(capture);
+    assert_eq!(place.sql("URL new/", "new/new.db", ROWS).ok(), rows, "{case}");
+    assert!(!place.path("new/app.db").exists(), "{case}");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn log_that_sqlite_applies_under_the_new_name_is_not_lost() {
+    for suffix in ["-journal", "-wal"] {
+        let (place, gated) = if suffix == "-wal" {
+            let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+            confirm_and_kill(&place, &gated, &[EXCLUSIVE, FILL]);
+            (place, gated)
+        } else {
+            start_with_hot_journal("PRAGMA journal_mode = DELETE")
+        };
+        unseen(&gated, || {
+            for suffix in ["", suffix] {
+                rename(&place, &format!("{LIVE}{suffix}"), &format!("{NEW_NAME}{suffix}"));
+            }
+            stock_write(&place.path(NEW_NAME), &insert(2));
+            stock_write(&place.path(NEW_NAME), &format!("{}; DROP TABLE large", insert(3)));
+        });
+        assert_renamed(&place, gated, "1,2,3\n", suffix);
+    }
+}
+
+/// Regression: the old name came back at the next start.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn wal_can_follow_its_database_after_a_pause() {
+    let (place, mut gated) = start("WAL", "UPDATE u SET n = 8");
+    confirm_and_kill(&place, &gated, &[&insert(2)]);
+    rename(&place, LIVE, NEW_NAME);
+    gated.capture.wait_for("was deleted or renamed");
+    confirm(&gated);
+    for suffix in ["-wal", "-shm"] {
+        rename(&place, &format!("{LIVE}{suffix}"), &format!("{NEW_NAME}{suffix}"));
+    }
+    assert_renamed(&place, gated, "1,2\n", "");
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn hot_journal_can_return_before_the_next_connection() {
+    for is_noticed in [false, true] {
+        let (place, mut gated) = start_with_hot_journal("PRAGMA journal_mode = DELETE");
+        rename(&place, JOURNAL, "kept-journal");
+        if is_noticed {
+            gated.capture.wait_for("until the file is replaced");
+        }
+        rename(&place, "kept-journal", JOURNAL);
+        stock_write(&place.path(LIVE), &insert(2));
+        confirm(&gated);
+        assert_eq!(place.restored("URL/app.db"), "1,2", "{is_noticed}");
+        gated.capture.stop();
+    }
 }

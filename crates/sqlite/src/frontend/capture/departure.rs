@@ -4,12 +4,11 @@ use super::context::{CaptureError, Context, Options};
 use super::mirror::Mirror;
 use super::mirror::state::State;
 use super::mirror::turn::UnsentReplacement;
-use super::platform::Handle;
+use super::moved_file::MovedFile;
 use super::platform::os::Identity;
 use super::run::handle::Capture;
 use super::run::succession;
 use super::setup::{Predecessor, Setup};
-use super::source::NeededLog;
 use super::start::reconcile::{self, Plan};
 use super::start::{install, rebuild};
 use super::stream_end::StreamEnd;
@@ -18,8 +17,6 @@ use crate::formats::meta::Meta;
 use crate::local::engine::open::open_meta;
 use crate::sys::guard::lock;
 use highwater_client::code::Code;
-use std::fmt;
-use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -42,28 +39,11 @@ enum Fate {
     Deleted,
 }
 
-struct MovedFile {
-    database: AssertUnwindSafe<Arc<dyn Handle>>,
-    needed_log: AssertUnwindSafe<Option<NeededLog>>,
-}
-
-impl fmt::Debug for MovedFile {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.debug_tuple("MovedFile").field(&self.database.id()).finish()
-    }
-}
-
 impl Departure {
     /// The file may have been replaced under its new name before it was replicated there.
     fn current_fate(&self) -> Fate {
-        let deleted = self.moved.as_ref().map(|moved| &*moved.database).filter(|file| file.is_deleted());
+        let deleted = self.moved.as_ref().map(|moved| moved.database()).filter(|file| file.is_deleted());
         deleted.and_then(|file| file.path_at_deletion()).map_or_else(|| self.fate.clone(), Fate::Superseded)
-    }
-
-    /// Whether the file has moved without a log that it needs. Only its old name's stream has its commits then.
-    fn misses_log(&self) -> bool {
-        let Some(MovedFile { database, needed_log }) = self.moved.as_deref() else { return false };
-        needed_log.as_ref().is_some_and(|log| log.is_missed_by(&***database))
     }
 
     /// For a file whose rename an earlier run has seen. `None` if it is missing.
@@ -75,16 +55,23 @@ impl Departure {
     /// Whether this path has the file now, or was the last to have it.
     #[must_use]
     pub fn leads_to(&self, file: &Path) -> bool {
-        match &self.current_fate() {
-            Fate::Moved(moved) => Identity::at(file) == Some(*moved) && !self.misses_log(),
+        let has_file = match &self.current_fate() {
+            Fate::Moved(moved) => Identity::at(file) == Some(*moved),
             Fate::Superseded(path) => path == file,
             Fate::Deleted => false,
-        }
+        };
+        has_file && self.moved.as_ref().is_none_or(|moved| moved.has_log())
     }
 
-    /// Whether the file may have been renamed.
+    /// Whether the file may have been renamed. Without a log that it needs, it counts as deleted.
     #[must_use]
     pub fn may_be_rename(&self) -> bool {
+        self.may_become_rename() && self.moved.as_ref().is_none_or(|moved| moved.has_log())
+    }
+
+    /// The same, and also if that log may still follow the file.
+    #[must_use]
+    pub fn may_become_rename(&self) -> bool {
         self.fate != Fate::Deleted
     }
 }
@@ -265,19 +252,12 @@ impl Capture {
     #[must_use]
     pub fn departure(&self) -> Option<Departure> {
         let (source, end) = self.shared.source().zip(self.stream_end())?;
-        let is_wal_left = self.context.source.sidecar("-wal").metadata().is_ok_and(|wal| wal.len() > 0)
-            && !self.context.source.database.exists();
         let fate = match source.database.path_at_deletion() {
-            // The file lacks the commits of a `-wal` that it has left behind, so its old name must keep them.
-            _ if is_wal_left => Fate::Deleted,
             _ if !source.database.is_deleted() => Fate::Moved(source.database.id()),
             Some(last) if last != self.context.source.database => Fate::Superseded(last),
             _ => Fate::Deleted,
         };
-        let has_moved = matches!(fate, Fate::Moved(_));
-        let needed_log = AssertUnwindSafe(source.reader().needed_log.clone());
-        let moved =
-            has_moved.then(|| Arc::new(MovedFile { database: AssertUnwindSafe(source.database.clone()), needed_log }));
+        let moved = (fate != Fate::Deleted).then(|| Arc::new(MovedFile::of(&source, &self.context.source.database)));
         Some(Departure { fate, moved, end })
     }
 
@@ -328,11 +308,13 @@ impl Capture {
     #[must_use]
     pub fn follows(&self, departure: &Departure) -> bool {
         let Some(source) = self.shared.source() else { return false };
-        match &departure.current_fate() {
-            Fate::Moved(file) => source.database.id() == *file && !departure.misses_log(),
+        let has_file = match &departure.current_fate() {
+            Fate::Moved(file) => source.database.id() == *file,
             Fate::Superseded(path) => *path == self.context.source.database && !self.has_left(),
             Fate::Deleted => false,
-        }
+        };
+        let has_commits = |file: &Arc<MovedFile>| file.has_log() && (!file.was_apart() || self.is_up_to_date());
+        has_file && departure.moved.as_ref().is_none_or(has_commits)
     }
 
     /// Whether its stream holds this file, and not only an earlier one of that name.

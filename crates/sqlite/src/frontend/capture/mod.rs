@@ -22,6 +22,7 @@ mod gaps;
 mod health;
 mod lines;
 mod mirror;
+mod moved_file;
 mod offline;
 mod options;
 mod pending;

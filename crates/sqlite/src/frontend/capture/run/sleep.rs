@@ -133,6 +133,14 @@ impl Capture {
         }
     }
 
+    /// Whether its stream has everything that its files hold now.
+    pub(in crate::frontend::capture) fn is_up_to_date(&self) -> bool {
+        let mut queue = lock(&self.shared.queue);
+        let is_settled = self.is_settled(&mut queue);
+        self.shared.wake_worker(&mut queue);
+        is_settled
+    }
+
     fn is_settled(&self, queue: &mut Queue) -> bool {
         // Only a complete queue keeps the mirror from getting further commits, so that comes first.
         self.has_no_local_work(queue) && self.has_sent_all()

@@ -4,7 +4,7 @@ use super::mark::Mark;
 use super::needed_log::NeededLog;
 use super::reader::{Last, Reader};
 use super::state::{Changes, Ending};
-use super::successor::{NextWal, Successor};
+use super::successor::{NextLog, Successor};
 use super::wal::Wal;
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE};
 use crate::frontend::capture::platform::{Event, Part};
@@ -13,29 +13,30 @@ use std::io;
 impl Reader {
     /// A careful restore deletes the log of a closed database, and then replaces the file.
     pub(super) fn apply_after_end(&mut self, event: Event) -> io::Result<()> {
+        let log = if self.has_lost_journal() { Part::Journal } else { Part::Wal };
         match event {
             Event::Created(Part::Database) | Event::Removed(Part::Database) => self.leave(self.is_wal_open()?),
-            Event::Created(Part::Journal) | Event::Written(Part::Journal) => self.was_reopened = true,
+            Event::Created(part @ (Part::Wal | Part::Journal)) if part != log => self.was_reopened = true,
             Event::Written(Part::Database) if !self.was_reopened && self.is_copy_after_end()? => {
                 self.state.end(Ending::Overwritten { was_open: self.is_wal_open()? });
             }
             Event::Written(Part::Database) | Event::Closed(Part::Database) => {
-                self.was_reopened |= self.next_wal != NextWal::Missing;
+                self.was_reopened |= self.next_log != NextLog::Missing;
             }
-            Event::Opened(Part::Wal, ref file) => self.next_wal_file = Some(file.clone()),
-            _ => self.next_wal = self.next_wal.after(&event),
+            Event::Opened(part, ref file) if part == log => self.next_log_file = Some(file.clone()),
+            _ => self.next_log = self.next_log.after(&event, log),
         }
         // The file is whole again, and continues like one that has been away.
-        if self.has_wal_returned()? {
+        if self.has_log_returned()? {
             self.leave(self.is_wal_open()?);
             self.needed_log = None;
         }
         self.follow_logs(event)
     }
 
-    fn has_wal_returned(&self) -> io::Result<bool> {
+    fn has_log_returned(&self) -> io::Result<bool> {
         let is_awaited = self.state.ending() == Some(Ending::LogLost) && !self.was_reopened;
-        match (&self.needed_log, &self.next_wal_file) {
+        match (&self.needed_log, &self.next_log_file) {
             (Some(lost), Some(next)) if is_awaited => lost.is_in(&**next),
             _ => Ok(false),
         }
@@ -47,15 +48,15 @@ impl Reader {
 
     /// Whether the write that is being reported is no connection's.
     fn is_copy_after_end(&self) -> io::Result<bool> {
-        Ok(match self.next_wal {
-            NextWal::Missing => matches!(self.last, Last::WalRemoved | Last::Closed) || self.has_lost_journal(),
-            NextWal::Idle => !self.has_next_connection()?,
-            NextWal::BeingWritten => false,
+        Ok(match self.next_log {
+            NextLog::Missing => matches!(self.last, Last::WalRemoved | Last::Closed) || self.has_lost_journal(),
+            NextLog::Idle => !self.has_next_connection()?,
+            NextLog::BeingWritten => false,
         })
     }
 
     fn has_next_connection(&self) -> io::Result<bool> {
-        Ok(self.next_wal != NextWal::Missing && self.database.other_lock(EXCLUSIVE)? != Access::Unlocked)
+        Ok(self.next_log != NextLog::Missing && self.database.other_lock(EXCLUSIVE)? != Access::Unlocked)
     }
 
     /// Keeps the rest up to date, or drops it if a log or a write may not be this database's.

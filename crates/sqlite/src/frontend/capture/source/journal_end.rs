@@ -3,6 +3,7 @@
 use super::needed_log::NeededLog;
 use super::reader::Reader;
 use super::state::{Changes, Ending};
+use super::successor::NextLog;
 use crate::formats::first_page::has_auto_vacuum;
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::Version;
@@ -41,6 +42,7 @@ impl Reader {
             && journal.check_need(&*self.database, version)?
         {
             self.lose_journal(self.journal_file().cloned());
+            self.next_log = NextLog::Idle;
         }
         Ok(())
     }

@@ -33,7 +33,7 @@ pub(super) use frames::Span;
 pub use frames::read_published;
 pub(super) use index::Index;
 pub(super) use mark::Mark;
-pub(super) use needed_log::NeededLog;
+pub(super) use needed_log::{NeededLog, Whereabouts};
 pub(super) use reader::Depth;
 pub(super) use slots::Slots;
 pub(super) use state::{Changes, Ending, Stray};

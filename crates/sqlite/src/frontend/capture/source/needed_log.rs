@@ -1,11 +1,13 @@
 //! Keeps the log that a database needed when its capture ended. A rename or a later file may still bring the two together.
 
 use super::index::Index;
-use super::need::{has_frames, lacks_frame};
+use super::need::{has_changed_page, has_frames, is_unwritten_since, lacks_frame};
+use crate::formats::journal_format::{Undo, transaction_nonce};
 use crate::formats::layout::Layout;
 use crate::formats::wal_format::{Chain, committed};
 use crate::frontend::capture::platform::{Handle, Part};
 use std::io;
+use std::path::Path;
 use std::sync::Arc;
 
 #[derive(Clone)]
@@ -14,36 +16,66 @@ pub(crate) enum NeededLog {
     Journal(Arc<dyn Handle>),
 }
 
+/// Where the log of a renamed database is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Whereabouts {
+    /// It is beside the database, or has been applied.
+    WithDatabase,
+    /// It may still follow, or be applied by a connection that has it open.
+    Apart,
+    /// It was deleted beside the new name, and was not applied.
+    Lost,
+}
+
 impl NeededLog {
-    /// Whether `database`, under the name that it has now, may be without it. That is `true` in any doubt.
-    pub fn is_missed_by(&self, database: &dyn Handle) -> bool {
-        let is_beside = |log: &dyn Handle, part: Part| {
-            database.path().is_some_and(|path| log.path() == Some(Layout::of(&path).sidecar(part.suffix())))
-        };
+    fn part(&self) -> Part {
+        if matches!(self, Self::Wal { .. }) { Part::Wal } else { Part::Journal }
+    }
+
+    /// For the `database` that has left `old_name`.
+    pub fn locate(&self, database: &dyn Handle, old_name: &Path) -> io::Result<Whereabouts> {
+        let (Self::Wal { file, .. } | Self::Journal(file)) = self;
+        let beside = |name: &Path| Some(Layout::of(name).sidecar(self.part().suffix()));
+        // In this order, because SQLite may apply and delete it in between.
+        if database.path().is_some_and(|name| file.path() == beside(&name)) || self.is_applied(database)? {
+            return Ok(Whereabouts::WithDatabase);
+        }
+        Ok(if !file.is_deleted() || file.path_at_deletion() == beside(old_name) {
+            Whereabouts::Apart
+        } else if !self.is_applied(database)? && is_unwritten_since(database, &**file)? {
+            // Only this second comparison is certain to follow the deletion.
+            Whereabouts::Lost
+        } else {
+            // No event shows who has deleted it there, and later commits explain the difference. Usually SQLite has.
+            Whereabouts::WithDatabase
+        })
+    }
+
+    fn is_applied(&self, database: &dyn Handle) -> io::Result<bool> {
         match self {
-            Self::Journal(file) => !is_beside(&**file, Part::Journal),
-            // In this order, because a last close may come in between.
+            Self::Journal(file) => {
+                Undo::read(&**file)?.map_or(Ok(true), |undo| Ok(!has_changed_page(database, &**file, &undo, ..)?))
+            }
             Self::Wal { file, shm, end } => {
-                !is_beside(&**file, Part::Wal)
-                    && !is_checkpointed(database, &**file, shm.as_deref(), *end).unwrap_or(false)
+                let index = shm.as_ref().map_or(Ok(Index::default()), |shm| Index::read(&**shm))?;
+                // SQLite resets a `-wal` only after a checkpoint.
+                if (index.salt == end.salt && index.backfilled >= end.frames) || !has_frames(&**file, *end)? {
+                    return Ok(true);
+                }
+                committed(&**file)?
+                    .map_or(Ok(true), |all| Ok(lacks_frame(database, &**file, &all, index)? != Some(true)))
             }
         }
     }
 
-    /// Whether `wal` is this log, or a copy of it.
-    pub(super) fn is_in(&self, wal: &dyn Handle) -> io::Result<bool> {
+    /// Whether `other` is this log, or a whole copy of it.
+    pub(super) fn is_in(&self, other: &dyn Handle) -> io::Result<bool> {
         match self {
-            Self::Wal { end, .. } => has_frames(wal, *end),
-            Self::Journal(_) => Ok(false),
+            Self::Wal { end, .. } => has_frames(other, *end),
+            Self::Journal(file) => {
+                let nonce = transaction_nonce(&**file)?;
+                Ok(nonce.is_some() && transaction_nonce(other)? == nonce && other.length()? >= file.length()?)
+            }
         }
     }
-}
-
-fn is_checkpointed(database: &dyn Handle, wal: &dyn Handle, shm: Option<&dyn Handle>, end: Chain) -> io::Result<bool> {
-    let index = shm.map_or(Ok(Index::default()), |shm| Index::read(shm))?;
-    // SQLite resets a `-wal` only after a checkpoint.
-    if (index.salt == end.salt && index.backfilled >= end.frames) || !has_frames(wal, end)? {
-        return Ok(true);
-    }
-    committed(wal)?.map_or(Ok(true), |commits| Ok(lacks_frame(database, wal, &commits, index)? != Some(true)))
 }

@@ -2,7 +2,7 @@
 
 use super::reader::{Last, Reader};
 use super::state::{Changes, Ending};
-use super::successor::NextWal;
+use super::successor::NextLog;
 use super::wal::Orphan;
 use crate::frontend::capture::platform::os::Version;
 use std::io;
@@ -46,7 +46,7 @@ impl Reader {
         }
         if self.state.ending().is_some() {
             self.state.drop_rest();
-            self.next_wal = NextWal::Idle;
+            self.next_log = NextLog::Idle;
         }
         Ok(())
     }
@@ -59,7 +59,7 @@ impl Reader {
             self.needed_log = wal.as_needed();
             self.state.end(Ending::LogLost);
             // A restore may be copying its own `-wal` over it.
-            self.next_wal = NextWal::Idle;
+            self.next_log = NextLog::Idle;
         }
         Ok(())
     }

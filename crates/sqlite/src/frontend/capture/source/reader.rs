@@ -9,7 +9,7 @@ use super::mark::Mark;
 use super::needed_log::NeededLog;
 use super::stamp::{Baseline, Stamp};
 use super::state::{Changes, Connections, Ending, State, Stray, StrayWriter};
-use super::successor::{NextWal, Successor};
+use super::successor::{NextLog, Successor};
 use super::wal::{Orphan, Pass, Wal};
 use crate::formats::first_page::{HEADER_BYTES, change_counter};
 use crate::frontend::capture::platform::os::{Identity, Version};
@@ -101,8 +101,8 @@ pub(crate) struct Reader {
     pub was_used: bool,
     /// A connection has followed the end.
     pub(super) was_reopened: bool,
-    pub(super) next_wal: NextWal,
-    pub(super) next_wal_file: Option<Arc<dyn Handle>>,
+    pub(super) next_log: NextLog,
+    pub(super) next_log_file: Option<Arc<dyn Handle>>,
     /// The log that the file needed at the end.
     pub needed_log: Option<NeededLog>,
     /// SQLite's recovery has taken commits from the file, which has ended the capture.
@@ -155,8 +155,8 @@ impl Reader {
             copy_bytes_max: COPY_BYTES_MAX,
             was_used: false,
             was_reopened: false,
-            next_wal: NextWal::Missing,
-            next_wal_file: None,
+            next_log: NextLog::Missing,
+            next_log_file: None,
             needed_log: None,
             has_dropped_commits: false,
             successor: None,

@@ -1,4 +1,4 @@
-//! Tells from events where a file that has taken the name of a database or its `-wal` has come from. It does no I/O.
+//! Tells from events where a file that has taken the name of a database or its log has come from. It does no I/O.
 
 use crate::frontend::capture::platform::{Event, Part};
 
@@ -22,20 +22,20 @@ impl Successor {
     }
 }
 
-/// A `-wal` that was created after the end. A restore that copies its backup's closes that before it writes the database
+/// A log that was created after the end, in place of a lost one. A restore that copies its backup's closes that before it writes the database
 /// file. A connection does not, and it locks and closes that file too.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum NextWal {
+pub(super) enum NextLog {
     Missing,
     Idle,
     BeingWritten,
 }
 
-impl NextWal {
-    pub(super) fn after(self, event: &Event) -> Self {
+impl NextLog {
+    pub(super) fn after(self, event: &Event, log: Part) -> Self {
         match (self, event) {
-            (_, Event::Created(Part::Wal)) | (Self::BeingWritten, Event::Closed(Part::Wal)) => Self::Idle,
-            (Self::Idle, Event::Written(Part::Wal)) => Self::BeingWritten,
+            (_, Event::Created(part)) | (Self::BeingWritten, Event::Closed(part)) if *part == log => Self::Idle,
+            (Self::Idle, Event::Written(part)) if *part == log => Self::BeingWritten,
             _ => self,
         }
     }

@@ -85,8 +85,8 @@ impl Wal {
     pub fn as_needed(&self) -> Option<NeededLog> {
         let end = match self.need {
             Need::Yes(unsaved) => unsaved.end,
-            Need::Unknown => self.all.as_ref()?.end,
-            Need::No | Need::Superseded => return None,
+            Need::Unknown | Need::Superseded => self.all.as_ref()?.end,
+            Need::No => return None,
         };
         Some(NeededLog::Wal { file: self.file.clone()?, shm: self.shm.clone(), end })
     }

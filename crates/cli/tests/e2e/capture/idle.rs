@@ -100,7 +100,7 @@ fn reading_a_sleeping_database_counts_as_use() {
     }
 }
 
-/// Regression: until a database was used, capture woke each one by opening it, four times a second.
+/// Regression: until a database was used, capture answered each open with one of its own, four times a second.
 #[cfg(target_os = "linux")]
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
@@ -118,6 +118,9 @@ fn capture_does_not_open_a_sleeping_database() {
     let sleepy = Sleepy { gated, metrics };
     // The other one stays awake to warn.
     sleepy.await_asleep(1);
+    for name in NAMES {
+        fs::read(site.path(name)).unwrap();
+    }
     wait_for("a time without an open", || {
         let opens = NAMES.map(|name| {
             let events = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();

@@ -206,8 +206,11 @@ impl Reader {
         let has_changed_quietly = self.quiet_stamp.replace(stamp).is_some_and(|earlier| earlier != stamp);
         let has_known_logs = self.check_logs()?;
         let settled = stamp.version.filter(|_| is_settled);
-        self.check_wal_need(settled)?;
-        self.check_journal_need(settled)?;
+        // A wal-index that is not open yet may say that the last commit has failed.
+        if has_known_logs {
+            self.check_wal_need(settled)?;
+            self.check_journal_need(settled)?;
+        }
         let events = self.files.events()?;
         // A writer in another mount, or on another machine, causes no events.
         let has_hidden_log = !has_known_logs && events.is_empty();
@@ -488,7 +491,7 @@ impl Reader {
         self.may_have_been_copied_over |= self.last == Last::DatabaseWritten;
         self.journal.iter_mut().for_each(Journal::note_database_close);
         let Some(wal) = &mut self.wal else { return Ok(()) };
-        wal.note_database_close();
+        wal.note_database_close()?;
         // A connection closes its `-wal` between its last write and this close. A copy over the file does not.
         if self.last == Last::DatabaseWritten && wal.is_used {
             self.state.change(&Changes::stray(if wal.is_attached()? { Stray::WhileOpen } else { Stray::WhileClosed }));
@@ -544,6 +547,8 @@ impl Reader {
             self.supersede_logs();
             self.note_hidden_write();
         }
+        // A reset may be among the lost events.
+        self.wal.iter_mut().for_each(|wal| wal.last_unsaved = None);
         let id = |file: Option<&Arc<dyn Handle>>| file.map(|file| file.id());
         let is_same = |file, part| id(file).is_some() && id(file) == id(logs.get(&part));
         let keeps_wal = is_same(self.wal_file(), Part::Wal);

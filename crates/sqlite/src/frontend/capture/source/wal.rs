@@ -100,6 +100,8 @@ pub(super) struct Wal {
     has_checkpointed_since_read: bool,
     /// The next connection may then have been a first one, which restarts the count.
     has_closed_since_read: bool,
+    /// The last connection has gone, and no other has cleared the wal-index, as the next one that uses it must.
+    is_index_unused: bool,
     /// The frames that were read may not be those that SQLite uses.
     needs_restart: bool,
     search: Option<Search>,
@@ -132,18 +134,20 @@ impl Wal {
     }
 
     pub fn note_write(&mut self, has_shm: bool) {
-        self.is_private = !has_shm;
+        self.is_private = !has_shm || self.is_index_unused;
         self.need.note_connection();
         self.last_unsaved = None;
         self.is_used = true;
         self.search = None;
     }
 
-    pub fn note_database_close(&mut self) {
+    pub fn note_database_close(&mut self) -> io::Result<()> {
         self.activity.has_closed_database = true;
         self.has_closed_since_read = true;
         self.last_unsaved = None;
         self.blank_frame.iter_mut().for_each(|blank| blank.may_be_closed = true);
+        self.is_index_unused = !self.is_attached()?;
+        Ok(())
     }
 
     pub fn note_database_write(&mut self) {
@@ -153,6 +157,7 @@ impl Wal {
 
     /// SQLite writes the `-shm` with a system call only to clear or extend it.
     pub fn note_index_write(&mut self) {
+        self.is_index_unused = false;
         self.need.note_connection();
         self.blank_frame.iter_mut().for_each(BlankFrame::note_index_write);
         if self.is_used || self.count != Some(0) {
@@ -234,7 +239,8 @@ impl Wal {
         let now = Progress { salt, attempted, backfilled, is_running };
         // The older one was read before the earliest of these events.
         let [before, previous] = self.progress;
-        self.progress = [previous, now];
+        // The checkpoints of a connection that has gone explain no later write.
+        self.progress = [if activity.has_closed_database && !self.is_attached()? { now } else { previous }, now];
         if !activity.has_written_database {
             return Ok(());
         }

@@ -105,6 +105,19 @@ fn writer_that_is_killed_with_a_deleted_journal_which_it_had_kept_gives_no_state
     simulate_deletion(10_048, &[Truncate, Persist, Delete, Exclusive, Memory]);
 }
 
+/// Regression: the wal-index that an earlier connection had left passed for the count of its commits.
+#[test]
+fn writer_with_exclusive_locking_hides_no_commit_behind_an_unused_wal_index() {
+    let mut run = Run::new(1, Mode::Wal);
+    run.kill(Part::Wal);
+    run.confirm();
+    run.act(&[Action::Open(Mode::PrivateWal)]);
+    run.delete(&[Part::Database]);
+    run.act(&[Action::Commit, Action::TruncatingCheckpoint]);
+    run.kill(Part::Wal);
+    assert!(!run.log_last_commits());
+}
+
 #[test]
 fn wal_that_the_next_file_of_that_name_can_have_used_is_not_read() {
     let mut run = Run::new(1, Mode::Wal);

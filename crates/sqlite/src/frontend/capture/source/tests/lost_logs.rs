@@ -14,7 +14,7 @@ enum Moment {
 
 impl Run {
     /// Returns whether the database file needs its log, or `None` if there is none.
-    fn kill(&self, log: Part) -> Option<bool> {
+    pub(super) fn kill(&self, log: Part) -> Option<bool> {
         let world = &mut *self.kernel.world();
         world.program.modes.clear();
         world.schedule.step_percent = 0;

@@ -10,6 +10,7 @@ mod program;
 
 use super::*;
 use crate::frontend::capture::platform::Event;
+use crate::frontend::capture::platform::os::SHARED;
 use bytes::{Database, PAGE, offset, write};
 use highwater_base::Random as _;
 use kernel::{Kernel, Schedule};
@@ -227,7 +228,6 @@ struct Coverage {
     /// Comparisons that read only named pages.
     partial_comparisons: u32,
     leases: u32,
-    created_logs: u32,
     kills: u32,
 }
 
@@ -237,22 +237,26 @@ fn seed_factor() -> u64 {
 
 fn simulate_all(modes: &[Mode]) -> Coverage {
     let mut coverage = Coverage::default();
-    for seed in 0..100 * seed_factor() {
+    for seed in 0..120 * seed_factor() {
         let run = simulate(seed, modes);
         coverage.transactions += run.transactions;
         coverage.partial_comparisons += run.comparisons - run.scans;
         coverage.leases += run.kernel.world().leases;
-        coverage.created_logs += run.kernel.world().created_logs;
         coverage.kills += run.kernel.world().program.kills;
     }
     assert!(coverage.kills > 100);
     coverage
 }
 
+/// That pause is so rare that any change to capture's calls can take it out of the first hundred runs.
+fn simulate_until_a_log_is_created(mode: Mode) {
+    assert!((0..2_000).any(|seed| simulate(seed, &[mode]).kernel.world().created_logs > 0));
+}
+
 #[test]
 fn wal_is_followed_in_any_interleaving() {
-    let coverage = simulate_all(&[Mode::Wal]);
-    assert!(coverage.transactions > 200 && coverage.created_logs > 0);
+    assert!(simulate_all(&[Mode::Wal]).transactions > 200);
+    simulate_until_a_log_is_created(Mode::Wal);
 }
 
 fn simulate_spills(seed: u64) {
@@ -291,8 +295,8 @@ fn private_wal_index_is_followed_in_any_interleaving() {
 
 #[test]
 fn deleted_journals_are_followed_in_any_interleaving() {
-    let coverage = simulate_all(&[Mode::Delete]);
-    assert!(coverage.partial_comparisons > 200 && coverage.created_logs > 0);
+    assert!(simulate_all(&[Mode::Delete]).partial_comparisons > 200);
+    simulate_until_a_log_is_created(Mode::Delete);
 }
 
 #[test]
@@ -406,8 +410,7 @@ fn power_cut_undoes_no_logged_commit() {
 fn exclusive_transaction_that_has_written_nothing_does_not_hold_a_scan_up() {
     let mut run = Run::new(1, Mode::Truncate);
     run.act(&[Action::Rollback, Action::Commit]);
-    let shared = crate::frontend::capture::platform::os::SHARED;
-    run.kernel.world().disk.inode(Part::Database).locks.insert(shared.start, Access::Exclusive);
+    run.kernel.world().disk.inode(Part::Database).locks.insert(SHARED.start, Access::Exclusive);
     run.confirm();
     assert_eq!((run.position, run.scans), (2, 1));
 }
@@ -451,8 +454,7 @@ fn transaction_without_a_journal_hides_no_copy_that_has_brought_the_same_header(
         world.run_until(|_| false);
     }
     run.act(&[Action::Open(Mode::Memory)]);
-    let shared = crate::frontend::capture::platform::os::SHARED;
-    run.kernel.world().disk.inode(Part::Database).locks.insert(shared.start, Access::Exclusive);
+    run.kernel.world().disk.inode(Part::Database).locks.insert(SHARED.start, Access::Exclusive);
     run.kernel.world().disk.report(Event::Written(Part::Database));
     run.source.reader().poll(Depth::Thorough).unwrap();
     assert!(!run.source.has_only_uncommitted_writes().unwrap());
@@ -463,6 +465,32 @@ fn transaction_without_a_journal_hides_no_copy_that_has_brought_the_same_header(
 #[test]
 fn commit_of_a_killed_writer_is_seen_during_its_recovery() {
     simulate(16_262, &[Mode::PrivateWal, Mode::Wal]);
+}
+
+/// Regression: the checkpoint of a killed connection explained that of the next, which has exclusive locking.
+#[test]
+fn wal_index_that_no_connection_uses_explains_no_write() {
+    use Action::{Commit, Open, TruncatingCheckpoint};
+    for seed in 0..50 {
+        let mut run = Run::new(seed, Mode::Wal);
+        run.act(&[Commit]);
+        Run::act_until(
+            &run.kernel,
+            TruncatingCheckpoint,
+            |step| matches!(step, Step::Publish(it) if it.end.frames == 0),
+        );
+        run.confirm();
+        // The reset and the end of the connection fall somewhere into one poll.
+        let unlocks = [(Part::Index, index::ATTACHED.start), (Part::Database, SHARED.start)];
+        let end = unlocks.map(|(part, byte)| Step::Lock(part, byte, Access::Unlocked));
+        run.kernel.world().program.steps.extend(end.into_iter().chain([Step::Report(Event::Closed(Part::Database))]));
+        run.kernel.world().schedule = Schedule { step_percent: 20, steps_max: 100, ..Schedule::default() };
+        run.capture(Depth::Quick);
+        run.kernel.world().schedule = Schedule::default();
+        run.kernel.world().run_until(|_| false);
+        run.act(&[Open(Mode::PrivateWal), Commit, TruncatingCheckpoint, Commit]);
+        run.confirm();
+    }
 }
 
 /// Regression: after a poll during the recovery, capture waited for the `-wal` to reach its old length.

@@ -226,6 +226,8 @@ impl Program {
             }
             Step::Publish(index) => {
                 self.index = Some(index);
+                // Even a connection that has not written the `-wal` has opened it to recover it.
+                disk.inode(Wal).is_open = true;
                 if self.connection == Some(Mode::Wal) {
                     write(disk.edit(Index), 0, &index.encode());
                 }

@@ -48,6 +48,8 @@ impl Wal {
                 Some(true)
             }
             _ if self.has_unreadable_commit || self.is_overtaken || self.may_be_closing => None,
+            // The last commit has failed, and the next one overwrites it.
+            _ if self.is_ahead_of(self.index) && self.is_attached()? => None,
             // After a deletion, the difference may be a later connection's.
             _ => self.has_unsaved_frame(database)?.filter(|_| !file.is_deleted()),
         };

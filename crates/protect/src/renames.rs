@@ -190,6 +190,11 @@ impl Renames {
         self.has_work.notify_all();
     }
 
+    /// Whether a rename may count from any moment on, without a new database that would make a response wait for it.
+    pub fn has_late_log(&self) -> bool {
+        self.state.locked().departed.values().any(|(departure, _)| departure.has_late_log())
+    }
+
     /// Returns `false` if there is nothing to record until the deadline.
     pub fn await_work(&self, deadline: Instant) -> bool {
         let Some(timeout) = deadline.checked_duration_since(Instant::now()) else { return false };

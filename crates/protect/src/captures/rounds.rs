@@ -28,7 +28,9 @@ impl Captures {
         loop {
             let is_pursuing = matches!(input, Input::Replicated(_, Some(_)) | Input::Passed(..));
             input = match self.step(input) {
-                Decision::Release => return true,
+                Decision::Release => {
+                    return !self.registry.renames.has_late_log() || self.record_renames(timeout).is_ok();
+                }
                 Decision::Reset => return false,
                 Decision::AwaitSpace => {
                     if postponed_at.get_or_insert_with(Instant::now).elapsed() >= timeout {

@@ -4,14 +4,15 @@ use crate::error::Result;
 use crate::inventory::DirectoryRecord;
 use crate::member::{Directory, Launcher};
 use crate::renames::still_vacated;
-use crate::tree::classify::{has_stream, is_database};
+use crate::tree::classify::{has_stream, is_database, is_incomplete};
 use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use crate::tree::{Tree, Uncovered, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, delete_outdated_copy, has_only_outdated_mirror,
-    is_copied_successor, is_unlogged_successor, key_flag, quoted, record_reused_name, set_aside_after_rollback,
+    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, delete_outdated_copy, end_without_table,
+    has_only_outdated_mirror, is_copied_successor, is_unlogged_successor, key_flag, quoted, record_reused_name,
+    set_aside_after_rollback,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
@@ -120,6 +121,25 @@ pub(super) fn remove_outdated_mirrors(captured: &mut BTreeSet<PathBuf>, director
             captured.remove(&file);
         }
     }
+}
+
+/// Adds the empty or incomplete files whose streams have no table to the `renamed` names, which a start leaves alone. A
+/// program would resume its download at the end of whatever was restored there.
+pub(super) fn find_placeholders(
+    captured: &BTreeSet<PathBuf>,
+    renamed: &mut BTreeMap<String, StreamEnd>,
+    directory: &Directory,
+    launcher: &Launcher,
+) -> Result<()> {
+    let is_empty = |file: &Path| file.metadata().is_ok_and(|file| file.len() == 0);
+    for file in captured.iter().filter(|file| is_empty(file) || is_incomplete(&OsFiles::default(), file)) {
+        if let Some(end) = end_without_table(file, launcher.options.clone()) {
+            let name = directory.name(file)?.relative;
+            launcher.registry.renames.note_placeholder(&name, end);
+            renamed.insert(name, end);
+        }
+    }
+    Ok(())
 }
 
 /// Leaves the program its unfinished downloads under the old names of renamed databases. None could continue the stream

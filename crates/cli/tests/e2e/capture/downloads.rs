@@ -305,3 +305,30 @@ fn appended_download_can_reuse_the_name_of_a_renamed_database_and_outlast_a_rest
         assert_eq!(place.restored("URL/new.db"), "7");
     }
 }
+
+/// Regression: the start put a database of one page in its place.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn download_that_was_still_empty_when_the_run_ended_is_left_alone() {
+    for bytes in [0, CHUNK_BYTES] {
+        let (place, gated, remote) = start("", "DELETE");
+        create(&place, NEW, 1);
+        confirm(&gated);
+        fs::remove_file(place.path(NEW)).unwrap();
+        let file = File::create(place.path(NEW)).unwrap();
+        confirm(&gated);
+        gated.capture.stop();
+        (&file).write_all(&remote[..bytes]).unwrap();
+        // The second start finds only what the first has recorded.
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        gated.capture.stop();
+        let gated = place.gated("URL data/");
+        confirm(&gated);
+        assert!(fs::read(place.path(NEW)).unwrap() == remote[..bytes], "{bytes}");
+        (&file).write_all(&remote[bytes..]).unwrap();
+        drop(file);
+        confirm(&gated);
+        assert_eq!(place.restored("URL/new.db"), "7", "{bytes}");
+    }
+}

@@ -181,9 +181,7 @@ fn rename_of_a_file_without_its_hot_journal_counts_as_a_deletion() {
 #[track_caller]
 fn assert_renamed(place: &Place, gated: Gated, rows: &str, case: &str) {
     confirm(&gated);
-    let mut capture = gated.capture;
-    capture.wait_for("app.db is replicated as new.db");
-    drop(capture);
+    drop(gated);
     assert_eq!(place.sql("URL new/", "new/new.db", ROWS).ok(), rows, "{case}");
     assert!(!place.path("new/app.db").exists(), "{case}");
 }
@@ -213,7 +211,7 @@ fn log_that_sqlite_applies_under_the_new_name_is_not_lost() {
 /// Regression: the old name came back at the next start.
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
-fn wal_can_follow_its_database_after_a_pause() {
+fn wal_can_follow_its_database_after_a_response() {
     let (place, mut gated) = start("WAL", "UPDATE u SET n = 8");
     confirm_and_kill(&place, &gated, &[&insert(2)]);
     rename(&place, LIVE, NEW_NAME);
@@ -240,4 +238,18 @@ fn hot_journal_can_return_before_the_next_connection() {
         assert_eq!(place.restored("URL/app.db"), "1,2", "{is_noticed}");
         gated.capture.stop();
     }
+}
+
+/// Regression: the start deleted it, although the renamed file is whole only with it.
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn start_keeps_the_hot_journal_of_a_database_that_has_left() {
+    let (place, gated) = start_with_hot_journal("PRAGMA journal_mode = DELETE");
+    let journal = fs::read(place.path(JOURNAL)).unwrap();
+    rename(&place, LIVE, "outside.db");
+    confirm(&gated);
+    gated.capture.stop();
+    assert_eq!(place.sql("URL data/", LIVE, STATES).ok(), "old\n");
+    let mut lost = fs::read_dir(place.path("data/app.db-capture/mirror-highwater/lost")).unwrap();
+    assert!(lost.any(|entry| fs::read(entry.unwrap().path()).unwrap() == journal));
 }

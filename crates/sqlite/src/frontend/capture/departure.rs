@@ -69,7 +69,13 @@ impl Departure {
         self.may_become_rename() && self.moved.as_ref().is_none_or(|moved| moved.has_log())
     }
 
-    /// The same, and also if that log may still follow the file.
+    /// Whether such a log has been apart from it. The new name may then be replicated before that log has come.
+    #[must_use]
+    pub fn has_late_log(&self) -> bool {
+        self.moved.as_ref().is_some_and(|moved| moved.was_apart())
+    }
+
+    /// Like [`Self::may_be_rename`], and also if that log may still follow the file.
     #[must_use]
     pub fn may_become_rename(&self) -> bool {
         self.fate != Fate::Deleted
@@ -161,6 +167,19 @@ pub fn has_only_outdated_mirror(file: &Path, end: StreamEnd, options: Options) -
     }
     let Ok(_lock) = context.lock() else { return false };
     mirror::recover(&context).is_ok_and(|meta| is_sent_up_to(&meta, end))
+}
+
+/// The end of the stream of `file`, if its mirror shows that to be a database without a table.
+#[must_use]
+pub fn end_without_table(file: &Path, options: Options) -> Option<StreamEnd> {
+    let context = Context::new(file, options);
+    if !context.has_mirror().ok()? {
+        return None;
+    }
+    let _lock = context.lock().ok()?;
+    let meta = mirror::recover(&context).ok()?;
+    let end = StreamEnd::of(&meta, meta.checkpoint.checksum);
+    (meta.checkpoint.pages <= 1 && is_sent_up_to(&meta, end)).then_some(end)
 }
 
 fn is_sent_up_to(meta: &Meta, end: StreamEnd) -> bool {

@@ -53,7 +53,7 @@ pub use advice::{describe_stop, key_flag, quoted};
 pub use catalog_stream::CatalogStream;
 pub use decide::{evidence, hold, locks, machine};
 pub use departure::{
-    Departure, abandon_successor, delete_outdated, delete_outdated_copy, discard_moved_mirror,
+    Departure, abandon_successor, delete_outdated, delete_outdated_copy, discard_moved_mirror, end_without_table,
     has_only_outdated_mirror, is_copied_successor, is_only_downloaded, is_unlogged_successor, is_unsent_successor,
     record_reused_name, set_aside_after_rollback, was_killed_in_place,
 };

@@ -84,11 +84,17 @@ pub(super) fn close(context: &Context, source: &Source) -> Result<()> {
 
 /// Keeps a `-wal` whose database is gone from being applied to another one.
 pub(super) fn set_wal_aside(context: &Context) -> io::Result<()> {
-    let kept = context.mirror.lost().join(format!("source-{}.wal", crate::local::engine::wall().0));
-    context.disk.create_directory(&context.mirror.lost())?;
-    context.disk.rename(&context.source.sidecar("-wal"), &kept)?;
-    context.notice(format!("the -wal of the earlier file is kept in {}", kept.display()));
+    set_log_aside(context, "wal")?;
     remove_if_exists(&*context.disk, &context.source.sidecar("-shm"))
+}
+
+/// `kind` is `wal` or `journal`. The database may have been moved away, and be whole only with that log.
+pub(super) fn set_log_aside(context: &Context, kind: &str) -> io::Result<()> {
+    let kept = context.mirror.lost().join(format!("source-{}.{kind}", crate::local::engine::wall().0));
+    context.disk.create_directory(&context.mirror.lost())?;
+    context.disk.rename(&context.source.sidecar(&format!("-{kind}")), &kept)?;
+    context.notice(format!("the -{kind} of the earlier file is kept in {}", kept.display()));
+    Ok(())
 }
 
 /// Opens the source for a start. A `-wal` beside a file in rollback mode is that of the file that was captured.

@@ -12,7 +12,7 @@ use crate::frontend::capture::advice;
 use crate::frontend::capture::context::{CaptureError, Context, Result};
 use crate::frontend::capture::mirror::state::{State, modified_ns};
 use crate::frontend::capture::platform::os::{Access, EXCLUSIVE, Identity, LockFile, Version, is_on_other_mount};
-use crate::frontend::capture::recovery::set_wal_aside;
+use crate::frontend::capture::recovery::{set_log_aside, set_wal_aside};
 use crate::frontend::capture::source::View;
 use crate::local::engine::lost::SetAside;
 use crate::local::engine::open::{is_hot, remove_if_exists};
@@ -273,6 +273,9 @@ fn vacate(context: &Context, meta: &Meta, keep: Option<Reason>, old: &Path) -> i
     let Context { disk, source: layout, .. } = context;
     if is_hot(&**disk, &layout.sidecar("-wal"))? {
         set_wal_aside(context)?;
+    }
+    if is_hot(&**disk, &layout.sidecar("-journal"))? {
+        set_log_aside(context, "journal")?;
     }
     if let Some((code, text)) = keep.map(Reason::code_and_text) {
         let kept = keep_source(context, meta, code, old)?;

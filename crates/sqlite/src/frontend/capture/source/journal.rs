@@ -48,7 +48,7 @@ pub(super) struct Journal {
     /// The journal's writer has closed it, so the journal explains no further write.
     pub is_closed: bool,
     /// Its writer may have died: the database was closed since its last write, or an earlier writer has closed this file.
-    may_be_abandoned: bool,
+    pub may_be_abandoned: bool,
     /// The database was written after it, as in a transaction that ends by deleting it rather than by clearing it.
     precedes_last_write: bool,
     /// The change counter cannot show a reuse of this journal, because its earlier value is not certain.

@@ -25,11 +25,14 @@ impl Reader {
             self.lose_journal(journal.file);
             return Ok(());
         }
+        // No truncation follows a recovery, so the next write may be a commit without a journal.
+        let is_writers_own_end = !journal.may_be_abandoned;
         let Some(mut changes) = journal.end(self.counter)? else { return Ok(()) };
         self.counter = self.counter.wrapping_add(1);
         self.is_counter_checked = false;
         changes.has_miss |= self.shrunk_from.take().is_some_and(|pages| changes.size_min >= Some(pages));
-        if self.baseline.as_ref().is_some_and(|baseline| has_auto_vacuum(&baseline.stamp.header)) {
+        if is_writers_own_end && self.baseline.as_ref().is_some_and(|baseline| has_auto_vacuum(&baseline.stamp.header))
+        {
             self.may_shrink_from = changes.size_min;
         }
         self.state.change(&changes);

@@ -7,6 +7,7 @@ use super::index::Index;
 use crate::formats::journal_format::Undo;
 use crate::formats::wal_format::{Chain, Transaction, read_page};
 use crate::frontend::capture::platform::Handle;
+use crate::frontend::capture::platform::os::Version;
 use crate::local::engine::PageNumber;
 use std::io;
 
@@ -19,6 +20,14 @@ pub(super) enum Need<T> {
     Yes(T),
     /// No connection has used the log since the file was written. So the log was applied, or a backup was restored.
     Superseded,
+}
+
+/// The database file lacks a page of the commits up to `end`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Unsaved {
+    pub end: Chain,
+    /// The file at that comparison, if any write would change that.
+    pub database: Option<Version>,
 }
 
 impl<T> Need<T> {

@@ -8,7 +8,7 @@ mod unsaved;
 use super::blank_frame::{BlankFrame, Fate};
 use super::frames::Span;
 use super::index::{ATTACHED, CHECKPOINT, Index, WRITE};
-use super::need::Need;
+use super::need::{Need, Unsaved};
 use super::state::{Changes, Ending, State, Stray};
 use crate::formats::wal_format::{Accept, Chain, Transaction};
 use crate::frontend::capture::decide::evidence::{Evidence, Unpublished};
@@ -17,7 +17,6 @@ use crate::frontend::capture::platform::{Files, Handle};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use unsaved::Unsaved;
 
 /// What events have shown during some time.
 #[derive(Debug, Clone, Copy, Default)]

@@ -429,6 +429,12 @@ fn write_that_follows_a_journal_and_shrinks_nothing_may_be_uncommitted() {
     }
 }
 
+/// Regression: the recovery passed for a commit, and the next one, which had no journal, for its truncation.
+#[test]
+fn commit_without_a_journal_that_follows_a_recovery_is_compared() {
+    simulate(11_390, &[Mode::Delete, Mode::Truncate, Mode::Persist, Mode::Exclusive, Mode::Memory]);
+}
+
 /// Regression: earlier stalls of a comparison used up the time that the holder of a new lock gets to report its write.
 #[test]
 fn write_whose_event_is_late_is_not_stored_after_a_stall() {

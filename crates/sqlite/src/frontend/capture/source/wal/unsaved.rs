@@ -1,20 +1,11 @@
 //! Follows whether the database file [needs](crate::frontend::capture::source::need) the commits of a `-wal`.
 
 use super::Wal;
-use crate::formats::wal_format::Chain;
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::Version;
-use crate::frontend::capture::source::need::{Need, has_frames, is_unwritten_since, lacks_frame};
+use crate::frontend::capture::source::need::{Need, Unsaved, has_frames, is_unwritten_since, lacks_frame};
 use crate::frontend::capture::source::needed_log::NeededLog;
 use std::io;
-
-/// The database file lacks a page of the commits up to `end`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Unsaved {
-    end: Chain,
-    /// The file at that comparison, if any write would change that.
-    database: Option<Version>,
-}
 
 impl Wal {
     /// An event has shown a write to the database file. A new change time alone can be a `chmod`.

@@ -77,8 +77,6 @@ struct State {
     departed: BTreeMap<String, (Departure, Instant)>,
     /// The departures that the record does not mention yet.
     unrecorded: BTreeMap<String, StreamEnd>,
-    /// The same for databases without a table that have given way to a download.
-    placeholders: BTreeMap<String, StreamEnd>,
     /// The names that the record may have as renamed. `None` until it has been read.
     recorded: Option<BTreeSet<String>>,
     /// A database has taken one of those.
@@ -91,18 +89,15 @@ impl State {
     }
 
     fn has_work(&self) -> bool {
-        self.has_reused_name
-            || !self.departed.is_empty()
-            || !self.unrecorded.is_empty()
-            || !self.placeholders.is_empty()
+        self.has_reused_name || !self.departed.is_empty() || !self.unrecorded.is_empty()
     }
 }
 
 /// One change of the record.
 #[derive(Default)]
 struct Update {
-    /// Each old name with the end of its stream, and the new name unless it was a placeholder.
-    renamed: BTreeMap<String, (StreamEnd, Option<String>)>,
+    /// Each old name with the end of its stream, and the new name.
+    renamed: BTreeMap<String, (StreamEnd, String)>,
     reused: BTreeSet<String>,
     deleted: BTreeMap<String, StreamEnd>,
 }
@@ -119,7 +114,7 @@ impl Update {
         // A start could not have restored more names either.
         let room = DATABASES_MAX.saturating_sub(record.renamed.len());
         for (name, (end, new_name)) in self.renamed.iter().take(room) {
-            assert_ne!(Some(name), new_name.as_ref(), "a start would leave out the only name of this database");
+            assert_ne!(name, new_name, "a start would leave out the only name of this database");
             record.deleted.remove(name);
             // A start in an outage repeats the renames of the run before it.
             if !record.renamed.get(name).is_some_and(|recorded| recorded.covers(end)) {
@@ -176,13 +171,6 @@ impl Renames {
         self.has_work.notify_all();
     }
 
-    /// Notes a name whose stream ends without a table, and whose file is no complete database. A program may begin a
-    /// download as an empty file, and would append the rest to whatever a start put in its place.
-    pub fn note_placeholder(&self, name: &str, end: StreamEnd) {
-        self.state.locked().placeholders.insert(name.to_owned(), end);
-        self.has_work.notify_all();
-    }
-
     /// The database must be among the members by now.
     pub fn note_arrival(&self, name: &str) {
         let mut state = self.state.locked();
@@ -227,15 +215,12 @@ impl Renames {
             Ok(record) => {
                 let recorded = BTreeSet::from_iter(record.renamed.into_keys());
                 for (old, (_, new)) in renamed.iter().filter(|(old, _)| recorded.contains(*old)) {
-                    if let Some(new) = new {
-                        note!("{old} is replicated as {new} now, so no start restores its old name");
-                    }
+                    note!("{old} is replicated as {new} now, so no start restores its old name");
                 }
                 state.recorded = Some(recorded);
             }
         }
         state.departed.retain(|name, (departure, _)| renamed.get(name).is_none_or(|(end, _)| *end != departure.end));
-        state.placeholders.retain(|name, end| renamed.get(name).is_none_or(|(recorded, _)| recorded != end));
         state.unrecorded.retain(|name, end| deleted.get(name) != Some(end));
         Ok(())
     }
@@ -246,7 +231,6 @@ impl Renames {
         if !state.has_work() {
             return update;
         }
-        update.renamed.extend(state.placeholders.iter().map(|(name, end)| (name.clone(), (*end, None))));
         // Under the lock, so that a later arrival finds its name among the recorded ones.
         let members = members();
         // Examined once, so that a file which returns to its old name is never left out under both.
@@ -275,7 +259,7 @@ impl Renames {
             }
             // Until then, the old name's stream has the only copy.
             if let Some((member, true)) = follower {
-                update.renamed.insert(old.clone(), (departure.end, Some(member.relative().to_owned())));
+                update.renamed.insert(old.clone(), (departure.end, member.relative().to_owned()));
             }
             since.elapsed() < ARRIVAL_TIMEOUT
         });

@@ -6,7 +6,7 @@
 use super::{Database, Launcher, Named, Registry, successors};
 use crate::inventory::DirectoryRecord;
 use crate::leftovers::is_surrounded_by_changes;
-use crate::tree::classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, is_database, is_gone, is_incomplete, with_suffix};
+use crate::tree::classify::{CAPTURE_SUFFIX, SQLITE_SUFFIXES, is_database, is_gone, with_suffix};
 use crate::tree::files::OsFiles;
 use highwater_base::Lock as _;
 use highwater_parallel::spawn_with;
@@ -150,7 +150,7 @@ impl Launcher {
         if is_in_catalog {
             self.registry.departed.locked().push(name.file.clone());
         } else {
-            self.note_departure(database, departure);
+            self.note_departure(name, departure);
             self.explain_departure(database);
         }
         self.start_sending(database);
@@ -181,13 +181,11 @@ impl Launcher {
         }
     }
 
-    fn note_departure(&self, Database { name, capture, .. }: &Database, departure: Option<Departure>) {
+    fn note_departure(&self, name: &Named, departure: Option<Departure>) {
         let Some(departure) = departure else { return };
         // Another machine gets no link, and so must say that it restores the old database.
         if !name.file.exists() || name.file.is_symlink() {
             self.registry.renames.note_vacancy(&name.relative, departure.end);
-        } else if capture.has_no_table() && is_incomplete(&OsFiles::default(), &name.file) {
-            self.registry.renames.note_placeholder(&name.relative, departure.end);
         }
         self.registry.renames.note_departure(&name.relative, departure);
     }
@@ -281,7 +279,7 @@ impl Launcher {
         if has_successor {
             self.registry.renames.note_final_end(&name.relative, departure.end);
         } else {
-            self.note_departure(&left.database, Some(departure));
+            self.note_departure(name, Some(departure));
         }
     }
 }

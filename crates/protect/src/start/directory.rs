@@ -172,7 +172,7 @@ impl DirectoryStart<'_> {
         vacated::resume_renames(&found.databases, is_listed.then_some(&mut record.renamed), directory, start.launcher)?;
         let mut displaced = BTreeSet::new();
         if is_listed && self.files.is_none() {
-            vacated::find_placeholders(&found.captured, &mut record.renamed, directory, start.launcher)?;
+            vacated::find_placeholders(&files, &mut record.renamed, directory, &start.config.options)?;
             vacated::hold_back_downloads(&record.renamed, &mut found, self.tree);
             vacated::mark_reused_names(&record.deleted, &mut found, directory, &start.config.options)?;
             displaced = vacated::leave_out_displaced(&mut files, &mut found, directory, start.launcher)?;

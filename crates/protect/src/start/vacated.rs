@@ -4,13 +4,13 @@ use crate::error::Result;
 use crate::inventory::DirectoryRecord;
 use crate::member::{Directory, Launcher};
 use crate::renames::still_vacated;
-use crate::tree::classify::{has_stream, is_database, is_incomplete};
+use crate::tree::classify::{has_stream, is_database, is_unfinished};
 use crate::tree::files::OsFiles;
 use crate::tree::walk::Found;
 use crate::tree::{Tree, Uncovered, names};
 use highwater_base::Lock as _;
 use highwater_sqlite::capture::{
-    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, delete_outdated_copy, end_without_table,
+    Departure, Options, StreamEnd, UnusedFolder, delete_outdated, delete_outdated_copy, find_blank_end,
     has_only_outdated_mirror, is_copied_successor, is_unlogged_successor, key_flag, quoted, record_reused_name,
     set_aside_after_rollback,
 };
@@ -123,20 +123,19 @@ pub(super) fn remove_outdated_mirrors(captured: &mut BTreeSet<PathBuf>, director
     }
 }
 
-/// Adds the empty or incomplete files whose streams have no table to the `renamed` names, which a start leaves alone. A
-/// program would resume its download at the end of whatever was restored there.
+/// Adds the empty or incomplete files among the `listed` to the `renamed` names, which a start leaves alone, if their
+/// streams stand for empty files. A program would resume its download at the end of whatever was restored there.
 pub(super) fn find_placeholders(
-    captured: &BTreeSet<PathBuf>,
+    listed: &BTreeSet<PathBuf>,
     renamed: &mut BTreeMap<String, StreamEnd>,
     directory: &Directory,
-    launcher: &Launcher,
+    options: &Options,
 ) -> Result<()> {
-    let is_empty = |file: &Path| file.metadata().is_ok_and(|file| file.len() == 0);
-    for file in captured.iter().filter(|file| is_empty(file) || is_incomplete(&OsFiles::default(), file)) {
-        if let Some(end) = end_without_table(file, launcher.options.clone()) {
-            let name = directory.name(file)?.relative;
-            launcher.registry.renames.note_placeholder(&name, end);
-            renamed.insert(name, end);
+    for file in listed.iter().filter(|file| is_unfinished(&OsFiles::default(), file)) {
+        let name = directory.name(file)?;
+        // The start of that database meets a failure again, and reports it.
+        if let Ok(Some(end)) = find_blank_end(file, &name.url, options.clone()) {
+            renamed.insert(name.relative, end);
         }
     }
     Ok(())

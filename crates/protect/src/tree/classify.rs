@@ -125,8 +125,10 @@ pub(crate) fn is_database(files: &impl Files, path: &Path) -> bool {
     content(files, path).is_ok_and(|content| content.is_none())
 }
 
-pub(crate) fn is_incomplete(files: &impl Files, path: &Path) -> bool {
-    content(files, path).is_ok_and(|content| content == Some(Uncovered::Incomplete))
+/// Whether it is a regular file that is empty, or the first part of a database.
+pub(crate) fn is_unfinished(files: &impl Files, path: &Path) -> bool {
+    files.kind(path).is_ok_and(|kind| kind == Kind::File)
+        && matches!(content(files, path), Ok(Some(Uncovered::Empty | Uncovered::Incomplete)))
 }
 
 fn classify(header: &[u8], file_bytes: u64, has_journal: impl FnOnce() -> bool) -> Option<Uncovered> {

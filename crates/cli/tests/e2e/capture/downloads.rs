@@ -319,7 +319,7 @@ fn download_that_was_still_empty_when_the_run_ended_is_left_alone() {
         confirm(&gated);
         gated.capture.stop();
         (&file).write_all(&remote[..bytes]).unwrap();
-        // The second start finds only what the first has recorded.
+        // The second start finds no mirror.
         let gated = place.gated("URL data/");
         confirm(&gated);
         gated.capture.stop();
@@ -331,4 +331,15 @@ fn download_that_was_still_empty_when_the_run_ended_is_left_alone() {
         confirm(&gated);
         assert_eq!(place.restored("URL/new.db"), "7", "{bytes}");
     }
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn emptied_database_without_a_table_is_still_restored() {
+    let (place, gated, _) = start("", "DELETE");
+    stock_write(&place.path(NEW), "PRAGMA user_version = 7");
+    confirm(&gated);
+    gated.capture.stop();
+    File::create(place.path(NEW)).unwrap();
+    assert_eq!(place.sql("URL data/", NEW, "PRAGMA user_version").ok(), "7\n");
 }

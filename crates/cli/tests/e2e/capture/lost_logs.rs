@@ -134,7 +134,7 @@ fn wal_can_return_before_the_next_connection() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rename_of_a_file_that_has_lost_its_wal_counts_as_a_deletion() {
-    let moves: [fn(&Place); 3] = [
+    let moves: [fn(&Place); 4] = [
         |place| {
             remove(place, &WAL_FILES);
             rename(place, LIVE, NEW_NAME);
@@ -150,6 +150,10 @@ fn rename_of_a_file_that_has_lost_its_wal_counts_as_a_deletion() {
             // The rename changes the file's time, which must precede that of the deletion.
             std::thread::sleep(Duration::from_millis(20));
             remove(place, &["data/new.db-wal", "data/new.db-shm"]);
+        },
+        |place| {
+            rename(place, LIVE, NEW_NAME);
+            fs::write(place.path(WAL_FILES[0]), "").expect("it can be emptied");
         },
     ];
     for (number, make_move) in moves.into_iter().enumerate() {

@@ -169,19 +169,6 @@ pub fn has_only_outdated_mirror(file: &Path, end: StreamEnd, options: Options) -
     mirror::recover(&context).is_ok_and(|meta| is_sent_up_to(&meta, end))
 }
 
-/// The end of the stream of `file`, if its mirror shows that to be a database without a table.
-#[must_use]
-pub fn end_without_table(file: &Path, options: Options) -> Option<StreamEnd> {
-    let context = Context::new(file, options);
-    if !context.has_mirror().ok()? {
-        return None;
-    }
-    let _lock = context.lock().ok()?;
-    let meta = mirror::recover(&context).ok()?;
-    let end = StreamEnd::of(&meta, meta.checkpoint.checksum);
-    (meta.checkpoint.pages <= 1 && is_sent_up_to(&meta, end)).then_some(end)
-}
-
 fn is_sent_up_to(meta: &Meta, end: StreamEnd) -> bool {
     // A mirror that has never claimed may be that of a file which has taken the name since.
     meta.epoch > 0
@@ -306,15 +293,6 @@ impl Capture {
     #[must_use]
     pub fn current_path(&self) -> Option<PathBuf> {
         self.shared.source().filter(|source| !source.database.is_deleted())?.database.path()
-    }
-
-    /// Whether its stream ends with a database of a single page, which has no table.
-    #[must_use]
-    pub fn has_no_table(&self) -> bool {
-        self.shared
-            .mirror
-            .get()
-            .is_some_and(|mirror| mirror.engine.last_commit().pages <= 1 && mirror.engine.pending_bytes() == 0)
     }
 
     /// The inode of its file. This does no I/O.

@@ -8,6 +8,7 @@
 
 mod access;
 mod advice;
+mod blank;
 mod catalog_stream;
 mod closed;
 mod context;
@@ -50,10 +51,11 @@ pub use access::{
     DirectoryAccess, Original, copy_access, create_directories, forget_access, restore_journal_mode, umask_for_restore,
 };
 pub use advice::{describe_stop, key_flag, quoted};
+pub use blank::find_blank_end;
 pub use catalog_stream::CatalogStream;
 pub use decide::{evidence, hold, locks, machine};
 pub use departure::{
-    Departure, abandon_successor, delete_outdated, delete_outdated_copy, discard_moved_mirror, end_without_table,
+    Departure, abandon_successor, delete_outdated, delete_outdated_copy, discard_moved_mirror,
     has_only_outdated_mirror, is_copied_successor, is_only_downloaded, is_unlogged_successor, is_unsent_successor,
     record_reused_name, set_aside_after_rollback, was_killed_in_place,
 };

@@ -15,7 +15,7 @@ use crate::remote::replicator::StreamError;
 use crate::remote::replicator::connect::RemoteStream;
 use crate::remote::restore::source::Source;
 use bytes::Bytes;
-use highwater_base::Offset;
+use highwater_base::{Incarnation, Offset};
 use highwater_client::code::{Class, Coded as _};
 use std::time::Instant;
 
@@ -36,7 +36,7 @@ pub(crate) fn has_diverged(context: &Context, mirror: &Meta) -> Result<bool, Str
         return Ok(false);
     }
     let remote = RemoteStream::new(&mirror.binding.url, context.client())?.until(Some(Instant::now()));
-    match stored_checksum(&remote, mirror) {
+    match stored_checksum(&remote, mirror.binding.incarnation, mirror.stream_end) {
         Ok(stored) => {
             Ok(stored.is_some_and(|stored| sent_checksum(context, mirror).is_some_and(|sent| sent != stored)))
         }
@@ -57,40 +57,49 @@ fn sent_checksum(context: &Context, mirror: &Meta) -> Option<u64> {
     }
 }
 
-/// The same for the stream's last data before the mirror's end. `None` also if that is lost.
-fn stored_checksum(remote: &RemoteStream, mirror: &Meta) -> Result<Option<u64>, StreamError> {
+/// The same for the stream's last data before `end`. `None` also if that is lost.
+pub(crate) fn stored_checksum(
+    remote: &RemoteStream,
+    incarnation: Incarnation,
+    end: Offset,
+) -> Result<Option<u64>, StreamError> {
     let mut retained = 0;
     for bytes in SEARCH_BYTES {
-        let start = |retained: u64| mirror.stream_end.0.saturating_sub(bytes).max(retained);
-        let mut read = read_to_end(remote, mirror, start(retained));
+        let start = |retained: u64| end.0.saturating_sub(bytes).max(retained);
+        let mut read = read_to_end(remote, incarnation, start(retained), end);
         if let Err(StreamError::Retained { retained: first, .. }) = read {
             retained = first;
-            read = read_to_end(remote, mirror, start(retained));
+            read = read_to_end(remote, incarnation, start(retained), end);
         }
         let Some(tail) = read? else { break };
         match ending(tail) {
             Ending::Commit(checksum) => return Ok(Some(checksum)),
             Ending::Unseen if start(retained) > retained => {}
-            Ending::Unseen if retained > 0 => return snapshot_checksum(remote, mirror),
+            Ending::Unseen if retained > 0 => return snapshot_checksum(remote, end),
             Ending::Unseen | Ending::InsideCommit => break,
         }
     }
     Ok(None)
 }
 
-/// For a stream whose data before the mirror's end has expired. Its snapshot then has the last of that.
-fn snapshot_checksum(remote: &RemoteStream, mirror: &Meta) -> Result<Option<u64>, StreamError> {
-    let is_before_end = |image: &&Image| (image.boundary.offset, image.boundary.skip) <= (mirror.stream_end, 0);
+/// For a stream whose data before `end` has expired. Its snapshot then has the last of that.
+fn snapshot_checksum(remote: &RemoteStream, end: Offset) -> Result<Option<u64>, StreamError> {
+    let is_before_end = |image: &&Image| (image.boundary.offset, image.boundary.skip) <= (end, 0);
     let images = Source::open(remote)?.manifest.images;
     Ok(images.iter().find(is_before_end).and_then(|image| Some(image.chunked.as_ref()?.checksum)))
 }
 
 /// `None` if some of those bytes are lost.
-fn read_to_end(remote: &RemoteStream, mirror: &Meta, start: u64) -> Result<Option<Bytes>, StreamError> {
+fn read_to_end(
+    remote: &RemoteStream,
+    incarnation: Incarnation,
+    start: u64,
+    end: Offset,
+) -> Result<Option<Bytes>, StreamError> {
     let mut tail = Vec::new();
-    while let missing @ 1.. = mirror.stream_end.0.saturating_sub(start + tail.len() as u64) {
+    while let missing @ 1.. = end.0.saturating_sub(start + tail.len() as u64) {
         let at = Offset(start + tail.len() as u64);
-        match remote.read_unless_corrupt(at, missing, mirror.binding.incarnation, 1)? {
+        match remote.read_unless_corrupt(at, missing, incarnation, 1)? {
             Some(read) if !read.body.is_empty() => tail.extend(read.body.iter().take(missing as usize)),
             _ => return Ok(None),
         }

@@ -37,12 +37,13 @@ impl NeededLog {
         let (Self::Wal { file, .. } | Self::Journal(file)) = self;
         let beside = |name: &Path| Some(Layout::of(name).sidecar(self.part().suffix()));
         // In this order, because SQLite may apply and delete it in between.
-        if database.path().is_some_and(|name| file.path() == beside(&name)) || self.is_applied(database)? {
+        if database.path().is_some_and(|name| file.path() == beside(&name)) || self.is_applied(database)? == Some(true)
+        {
             return Ok(Whereabouts::WithDatabase);
         }
         Ok(if !file.is_deleted() || file.path_at_deletion() == beside(old_name) {
             Whereabouts::Apart
-        } else if !self.is_applied(database)? && is_unwritten_since(database, &**file)? {
+        } else if self.is_applied(database)? == Some(false) && is_unwritten_since(database, &**file)? {
             // Only this second comparison is certain to follow the deletion.
             Whereabouts::Lost
         } else {
@@ -51,19 +52,24 @@ impl NeededLog {
         })
     }
 
-    fn is_applied(&self, database: &dyn Handle) -> io::Result<bool> {
+    /// `None` if the log no longer has its pages.
+    fn is_applied(&self, database: &dyn Handle) -> io::Result<Option<bool>> {
         match self {
             Self::Journal(file) => {
-                Undo::read(&**file)?.map_or(Ok(true), |undo| Ok(!has_changed_page(database, &**file, &undo, ..)?))
+                let Some(undo) = Undo::read(&**file)? else { return Ok(None) };
+                Ok(Some(!has_changed_page(database, &**file, &undo, ..)?))
             }
             Self::Wal { file, shm, end } => {
+                let is_reset = !has_frames(&**file, *end)?;
+                // After that, because SQLite resets the wal-index first. It does so only after a checkpoint.
                 let index = shm.as_ref().map_or(Ok(Index::default()), |shm| Index::read(&**shm))?;
-                // SQLite resets a `-wal` only after a checkpoint.
-                if (index.salt == end.salt && index.backfilled >= end.frames) || !has_frames(&**file, *end)? {
-                    return Ok(true);
+                let has_checkpoint =
+                    if index.salt == end.salt { index.backfilled >= end.frames } else { is_reset && index.is_built };
+                if has_checkpoint || is_reset {
+                    return Ok(has_checkpoint.then_some(true));
                 }
-                committed(&**file)?
-                    .map_or(Ok(true), |all| Ok(lacks_frame(database, &**file, &all, index)? != Some(true)))
+                let Some(commits) = committed(&**file)? else { return Ok(None) };
+                Ok(lacks_frame(database, &**file, &commits, index)?.map(|lacks| !lacks))
             }
         }
     }

@@ -8,7 +8,7 @@ use highwater_disk::File;
 use std::io;
 use std::ops::Range;
 
-const RESERVED_BYTES: usize = 20;
+pub(crate) const RESERVED_BYTES: usize = 20;
 /// What the checksum VFS reserves.
 const CHECKSUM_BYTES: usize = 8;
 /// Part of the header that is zero in plain text.

@@ -5,6 +5,7 @@
 
 use super::index::Index;
 use crate::formats::journal_format::Undo;
+use crate::formats::reserved::RESERVED_BYTES;
 use crate::formats::wal_format::{Chain, Transaction, read_page};
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::Version;
@@ -28,6 +29,8 @@ pub(super) struct Unsaved {
     pub end: Chain,
     /// The file at that comparison, if any write would change that.
     pub database: Option<Version>,
+    /// The last poll has found those frames gone.
+    pub is_cut_off: bool,
 }
 
 impl<T> Need<T> {
@@ -94,7 +97,14 @@ pub(super) fn is_unwritten_since(database: &dyn Handle, log: &dyn Handle) -> io:
 fn has_page(database: &dyn Handle, number: PageNumber, page: &[u8]) -> io::Result<bool> {
     let mut stored = vec![0; page.len()];
     let read = database.read_at(&mut stored, u64::from(number - 1) * page.len() as u64)?;
-    Ok(stored[..read] == *page)
+    if read < page.len() || stored == page {
+        return Ok(read == page.len());
+    }
+    // A VFS may put a checksum into the reserved bytes as it writes the file.
+    let mut reserved = [0];
+    database.read_at(&mut reserved, RESERVED_BYTES as u64)?;
+    let usable = page.len() - usize::from(reserved[0]);
+    Ok(stored[..usable] == page[..usable])
 }
 
 fn unless_cut_off<T>(read: io::Result<T>) -> io::Result<Option<T>> {

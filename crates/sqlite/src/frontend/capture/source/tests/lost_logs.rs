@@ -90,6 +90,21 @@ fn removal_of_a_wal_ends_the_capture_exactly_if_the_file_lacks_its_commits() {
 }
 
 #[test]
+fn checksum_that_a_checkpoint_adds_to_a_page_is_no_lost_commit() {
+    const RESERVED: u8 = 8;
+    let run = Run::new(1, Mode::PrivateWal);
+    run.kernel.world().disk.inode(Part::Database).bytes[crate::formats::reserved::RESERVED_BYTES] = RESERVED;
+    run.act(&[Action::Commit, Action::Checkpoint]);
+    for page in run.kernel.world().disk.inode(Part::Database).bytes.chunks_mut(PAGE) {
+        page[PAGE - 1] ^= 1;
+    }
+    run.kernel.sleep(Default::default());
+    assert_eq!(run.source.ending(), None);
+    run.act(&[Action::Commit]);
+    assert_eq!(run.source.ending(), None);
+}
+
+#[test]
 fn removal_of_a_journal_ends_the_capture_exactly_if_the_file_has_a_part_of_its_transaction() {
     use Moment::*;
     let modes = [&[Mode::Delete][..], &[Mode::Truncate, Mode::Persist, Mode::Exclusive, Mode::Delete]];

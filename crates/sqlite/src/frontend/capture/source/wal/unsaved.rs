@@ -31,10 +31,14 @@ impl Wal {
         let is_needed = match self.need {
             Need::No => return Ok(false),
             Need::Superseded if !self.is_open()? => return Ok(false),
-            Need::Yes(Unsaved { end, database: Some(known) }) if version == Some(known) => {
+            Need::Yes(unsaved @ Unsaved { end, database: Some(known), is_cut_off }) if version == Some(known) => {
                 // In this order, because SQLite resets a `-wal` only after its checkpoint.
                 if !has_frames(&*file, end)? {
-                    return Ok(database.version()? == known);
+                    let is_unwritten = database.version()? == known;
+                    // A file system may cache the time, so the events get one more poll to show a checkpoint.
+                    self.need = Need::Yes(Unsaved { is_cut_off: true, ..unsaved });
+                    self.is_overtaken |= !is_cut_off;
+                    return Ok(is_unwritten && is_cut_off);
                 }
                 Some(true)
             }
@@ -46,7 +50,7 @@ impl Wal {
         };
         self.need = match (is_needed, &self.all) {
             (None, _) => Need::Unknown,
-            (Some(true), Some(all)) => Need::Yes(Unsaved { end: all.end, database: version }),
+            (Some(true), Some(all)) => Need::Yes(Unsaved { end: all.end, database: version, is_cut_off: false }),
             (Some(_), _) => Need::No,
         };
         Ok(false)

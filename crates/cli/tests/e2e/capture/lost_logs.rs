@@ -5,7 +5,7 @@ use super::directories::confirm;
 use super::gate::Gated;
 use super::leftover_logs::{BACKUP, EXCLUSIVE, WAL_FILES, assert_backup_is_protected, confirm_and_kill, remove, start};
 use super::place::Place;
-use super::site::{ROWS, insert};
+use super::site::{ROWS, insert, write_unclosed};
 use super::vacated::{LIVE, rename};
 use crate::content::stock_write;
 use crate::fixture::text;
@@ -134,7 +134,7 @@ fn wal_can_return_before_the_next_connection() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn rename_of_a_file_that_has_lost_its_wal_counts_as_a_deletion() {
-    let moves: [fn(&Place); 4] = [
+    let moves: [fn(&Place); 5] = [
         |place| {
             remove(place, &WAL_FILES);
             rename(place, LIVE, NEW_NAME);
@@ -154,6 +154,11 @@ fn rename_of_a_file_that_has_lost_its_wal_counts_as_a_deletion() {
         |place| {
             rename(place, LIVE, NEW_NAME);
             fs::write(place.path(WAL_FILES[0]), "").expect("it can be emptied");
+        },
+        |place| {
+            fs::write(place.path(WAL_FILES[0]), "").expect("it can be emptied");
+            stock_write(&place.path(LIVE), "SELECT count(*) FROM t");
+            rename(place, LIVE, NEW_NAME);
         },
     ];
     for (number, make_move) in moves.into_iter().enumerate() {
@@ -256,4 +261,19 @@ fn start_keeps_the_hot_journal_of_a_database_that_has_left() {
     assert_eq!(place.sql("URL data/", LIVE, STATES).ok(), "old\n");
     let mut lost = fs::read_dir(place.path("data/app.db-capture/mirror-highwater/lost")).unwrap();
     assert!(lost.any(|entry| fs::read(entry.unwrap().path()).unwrap() == journal));
+}
+
+#[test]
+#[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
+fn rename_without_a_wal_that_capture_has_not_read_counts_as_a_deletion() {
+    let (place, gated) = start("WAL", "UPDATE u SET n = 8");
+    confirm(&gated);
+    unseen(&gated, || {
+        write_unclosed(&place.path(LIVE), &insert(2));
+        rename(&place, LIVE, NEW_NAME);
+    });
+    confirm(&gated);
+    drop(gated);
+    place.sql("URL new/", "new/new.db", ROWS).ok();
+    assert!(place.path("new/app.db").exists());
 }

@@ -23,7 +23,7 @@ impl MovedFile {
     pub fn of(source: &Source, old_name: &Path) -> Self {
         let file = Self {
             database: AssertUnwindSafe(source.database.clone()),
-            log: AssertUnwindSafe(source.reader().needed_log.clone()),
+            log: AssertUnwindSafe(source.reader().find_needed_log()),
             old_name: old_name.to_owned(),
             was_apart: AtomicBool::new(false),
             has_lost_log: AtomicBool::new(false),

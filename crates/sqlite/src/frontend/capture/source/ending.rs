@@ -101,12 +101,17 @@ impl Reader {
         Ok(matches!(self.last, Last::DatabaseWritten | Last::WalClosed | Last::Other) || self.is_wal_open()?)
     }
 
+    /// A `-wal` may have been opened only after the end.
+    pub fn find_needed_log(&self) -> Option<NeededLog> {
+        let in_place = || self.wal.as_ref().and_then(Wal::as_needed).or_else(|| self.journal.as_ref()?.as_needed());
+        self.needed_log.clone().or_else(in_place)
+    }
+
     pub(super) fn leave(&mut self, was_open: bool) {
         if self.mark_at_departure.is_none() {
             let mark = Mark::at_departure(self.wals().next(), &*self.database);
             self.mark_at_departure = Some(mark.unwrap_or(Mark::Unknown));
-            let in_place = || self.wal.as_ref().and_then(Wal::as_needed).or_else(|| self.journal.as_ref()?.as_needed());
-            self.needed_log = self.needed_log.clone().or_else(in_place);
+            self.needed_log = self.find_needed_log();
         }
         self.state.end(Ending::Left { was_open });
     }

@@ -1,4 +1,4 @@
-//! Keeps the log that a database needed when its capture ended. A rename or a later file may still bring the two together.
+//! Keeps the log that a database may have needed when its capture ended. A rename or a later file may still bring the two together.
 
 use super::index::Index;
 use super::need::{has_changed_page, has_frames, is_unwritten_since, lacks_frame};
@@ -63,12 +63,12 @@ impl NeededLog {
                 let is_reset = !has_frames(&**file, *end)?;
                 // After that, because SQLite resets the wal-index first. It does so only after a checkpoint.
                 let index = shm.as_ref().map_or(Ok(Index::default()), |shm| Index::read(&**shm))?;
-                let has_checkpoint =
-                    if index.salt == end.salt { index.backfilled >= end.frames } else { is_reset && index.is_built };
+                let has_reached_end = index.follows(*end) || (index.salt == end.salt && index.backfilled >= end.frames);
+                let has_checkpoint = has_reached_end && index.backfilled >= index.frames();
                 if has_checkpoint || is_reset {
                     return Ok(has_checkpoint.then_some(true));
                 }
-                let Some(commits) = committed(&**file)? else { return Ok(None) };
+                let Some(commits) = committed(&**file)? else { return Ok((end.frames == 0).then_some(true)) };
                 Ok(lacks_frame(database, &**file, &commits, index)?.map(|lacks| !lacks))
             }
         }

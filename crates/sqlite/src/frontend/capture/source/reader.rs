@@ -103,8 +103,8 @@ pub(crate) struct Reader {
     pub(super) was_reopened: bool,
     pub(super) next_log: NextLog,
     pub(super) next_log_file: Option<Arc<dyn Handle>>,
-    /// The log that the file needed at the end.
-    pub needed_log: Option<NeededLog>,
+    /// The log that the file may have needed at the end.
+    pub(super) needed_log: Option<NeededLog>,
     /// SQLite's recovery has taken commits from the file, which has ended the capture.
     pub has_dropped_commits: bool,
     /// The last file that has taken the name. Later events are that file's.

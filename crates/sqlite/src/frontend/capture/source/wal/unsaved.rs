@@ -1,6 +1,7 @@
 //! Follows whether the database file [needs](crate::frontend::capture::source::need) the commits of a `-wal`.
 
 use super::Wal;
+use crate::formats::wal_format::Chain;
 use crate::frontend::capture::platform::Handle;
 use crate::frontend::capture::platform::os::Version;
 use crate::frontend::capture::source::need::{Need, Unsaved, has_frames, is_unwritten_since, lacks_frame};
@@ -78,12 +79,12 @@ impl Wal {
         })
     }
 
-    /// `None` if the database file is known to do without it.
+    /// `None` if it is empty. Any other may have a commit that was not read.
     pub fn as_needed(&self) -> Option<NeededLog> {
-        let end = match self.need {
-            Need::Yes(unsaved) => unsaved.end,
-            Need::Unknown | Need::Superseded => self.all.as_ref()?.end,
-            Need::No => return None,
+        let end = match (self.need, &self.all) {
+            (Need::Yes(unsaved), _) => unsaved.end,
+            (_, Some(all)) => all.end,
+            (_, None) => Chain::read(self.file.as_deref()?, 0).ok()??,
         };
         Some(NeededLog::Wal { file: self.file.clone()?, shm: self.shm.clone(), end })
     }

@@ -11,6 +11,8 @@ use rusqlite::Connection;
 use std::fs;
 use std::io::Write as _;
 
+const UNUSED: [&str; 2] = ["data/a.db", "data/b.db"];
+
 struct Sleepy {
     gated: Gated,
     metrics: u16,
@@ -28,6 +30,20 @@ impl Sleepy {
         stock_write(&site.path(&format!("data/{}", names[0])), &insert(2));
         let this = Self { gated, metrics };
         this.await_asleep(names.len());
+        this
+    }
+
+    /// Protects the [`UNUSED`] databases in WAL mode. One of them stays awake to warn.
+    fn start_unused(site: &Site) -> Self {
+        for name in UNUSED {
+            create(site, name);
+            stock_write(&site.path(name), "PRAGMA journal_mode=WAL");
+        }
+        let metrics = free_port();
+        let flag = format!("--metrics={metrics}");
+        let gated = Gated::of(|gate| Running::ready(&mut site.protect("data", &[gate, &[&flag]].concat())));
+        let this = Self { gated, metrics };
+        this.await_asleep(1);
         this
     }
 
@@ -83,17 +99,9 @@ fn sleeping_database_has_no_threads_and_its_next_commit_is_held() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn reading_a_sleeping_database_counts_as_use() {
     // Either one can be the database that warns.
-    for read in ["data/a.db", "data/b.db"] {
+    for read in UNUSED {
         let site = Site::empty();
-        for name in ["data/a.db", "data/b.db"] {
-            create(&site, name);
-            stock_write(&site.path(name), "PRAGMA journal_mode=WAL");
-        }
-        let metrics = free_port();
-        let flag = format!("--metrics={metrics}");
-        let gated = Gated::of(|gate| Running::ready(&mut site.protect("data", &[gate, &[&flag]].concat())));
-        let sleepy = Sleepy { gated, metrics };
-        sleepy.await_asleep(1);
+        let sleepy = Sleepy::start_unused(&site);
         let open = Connection::open(site.path(read)).unwrap();
         open.query_row("SELECT count(*) FROM sqlite_schema", [], |_| Ok(())).unwrap();
         sleepy.await_asleep(2);
@@ -106,23 +114,13 @@ fn reading_a_sleeping_database_counts_as_use() {
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn capture_does_not_open_a_sleeping_database() {
     use rustix::fs::inotify::{CreateFlags, WatchFlags, add_watch, init};
-    const NAMES: [&str; 2] = ["data/a.db", "data/b.db"];
     let site = Site::empty();
-    for name in NAMES {
-        create(&site, name);
-        stock_write(&site.path(name), "PRAGMA journal_mode=WAL");
-    }
-    let metrics = free_port();
-    let flag = format!("--metrics={metrics}");
-    let gated = Gated::of(|gate| Running::ready(&mut site.protect("data", &[gate, &[&flag]].concat())));
-    let sleepy = Sleepy { gated, metrics };
-    // The other one stays awake to warn.
-    sleepy.await_asleep(1);
-    for name in NAMES {
+    let _sleepy = Sleepy::start_unused(&site);
+    for name in UNUSED {
         fs::read(site.path(name)).unwrap();
     }
     wait_for("a time without an open", || {
-        let opens = NAMES.map(|name| {
+        let opens = UNUSED.map(|name| {
             let events = init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC).unwrap();
             add_watch(&events, site.path(name), WatchFlags::OPEN).unwrap();
             events

@@ -41,6 +41,10 @@ pub fn start(mode: &str, backup_sql: &str) -> (Place, Gated) {
     (place, gated)
 }
 
+pub fn copy(place: &Place, from: &str, to: &str) {
+    fs::copy(place.path(from), place.path(to)).expect("it can be copied");
+}
+
 pub fn remove(place: &Place, names: &[&str]) {
     names.iter().for_each(|name| fs::remove_file(place.path(name)).expect("it can be removed"));
 }
@@ -113,9 +117,7 @@ fn wal_that_the_new_file_has_used_must_not_be_deleted() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn backup_can_bring_its_own_wal_before_its_database() {
-    type Transfer = fn(&Place, &str, &str);
-    let copy: Transfer = |place, from, to| _ = fs::copy(place.path(from), place.path(to)).expect("it can be copied");
-    for (transfer, pause_ms) in [(copy, 0), (copy, 700), (rename, 700)] {
+    for (transfer, pause_ms) in [(copy as fn(&Place, &str, &str), 0), (copy, 700), (rename, 700)] {
         let (place, gated) = start("WAL", "UPDATE t SET n = 6");
         write_unclosed(&place.path(BACKUP), "UPDATE t SET n = 7");
         write_unclosed(&place.path(LIVE), &insert(2));

@@ -3,7 +3,9 @@
 use super::closing::unseen;
 use super::directories::confirm;
 use super::gate::Gated;
-use super::leftover_logs::{BACKUP, EXCLUSIVE, WAL_FILES, assert_backup_is_protected, confirm_and_kill, remove, start};
+use super::leftover_logs::{
+    BACKUP, EXCLUSIVE, WAL_FILES, assert_backup_is_protected, confirm_and_kill, copy, remove, start,
+};
 use super::place::Place;
 use super::site::{ROWS, insert, write_unclosed};
 use super::vacated::{LIVE, rename};
@@ -55,8 +57,6 @@ fn removal_of_a_hot_journal_is_no_commit() {
 #[test]
 #[cfg_attr(not(feature = "system-tools"), ignore = "needs system tools; `cargo xtask test` runs it")]
 fn hot_journal_can_be_deleted_before_the_file_is_replaced() {
-    type Transfer = fn(&Place, &str, &str);
-    let copy: Transfer = |place, from, to| _ = fs::copy(place.path(from), place.path(to)).expect("it can be copied");
     for transfer in [copy, rename] {
         let (place, mut gated) = start_with_hot_journal("PRAGMA journal_mode = DELETE");
         remove(&place, &[JOURNAL]);

@@ -60,13 +60,13 @@ impl Departure {
             Fate::Superseded(path) => path == file,
             Fate::Deleted => false,
         };
-        has_file && self.moved.as_ref().is_none_or(|moved| moved.has_log())
+        has_file && self.moved.as_ref().is_none_or(|moved| moved.look_for_log())
     }
 
     /// Whether the file may have been renamed. Without a log that it needs, it counts as deleted.
     #[must_use]
     pub fn may_be_rename(&self) -> bool {
-        self.may_become_rename() && self.moved.as_ref().is_none_or(|moved| moved.has_log())
+        self.may_become_rename() && self.moved.as_ref().is_none_or(|moved| moved.look_for_log())
     }
 
     /// Whether such a log has been apart from it. The new name may then be replicated before that log has come.
@@ -310,7 +310,7 @@ impl Capture {
             Fate::Superseded(path) => *path == self.context.source.database && !self.has_left(),
             Fate::Deleted => false,
         };
-        let has_commits = |file: &Arc<MovedFile>| file.has_log() && (!file.was_apart() || self.is_up_to_date());
+        let has_commits = |file: &Arc<MovedFile>| file.look_for_log() && (!file.was_apart() || self.is_up_to_date());
         has_file && departure.moved.as_ref().is_none_or(has_commits)
     }
 

@@ -15,7 +15,7 @@ pub(super) struct MovedFile {
     log: AssertUnwindSafe<Option<NeededLog>>,
     old_name: PathBuf,
     was_apart: AtomicBool,
-    /// The next commit would hide that.
+    /// It is kept, because the next commit would hide the loss.
     has_lost_log: AtomicBool,
 }
 
@@ -28,7 +28,8 @@ impl MovedFile {
             was_apart: AtomicBool::new(false),
             has_lost_log: AtomicBool::new(false),
         };
-        file.has_log();
+        // A later look may no longer show either.
+        file.look_for_log();
         file
     }
 
@@ -36,8 +37,8 @@ impl MovedFile {
         &**self.database
     }
 
-    /// Whether it has its log now, or needs none.
-    pub fn has_log(&self) -> bool {
+    /// Returns whether it has its log now, or needs none. It remembers a log that is apart or lost.
+    pub fn look_for_log(&self) -> bool {
         let Some(log) = &*self.log else { return true };
         match log.locate(self.database(), &self.old_name) {
             Ok(Whereabouts::WithDatabase) => return !self.has_lost_log.load(SeqCst),

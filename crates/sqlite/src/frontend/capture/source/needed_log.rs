@@ -1,4 +1,5 @@
-//! Keeps the log that a database may have needed when its capture ended. A rename or a later file may still bring the two together.
+//! Keeps the log that a database may have needed when its capture ended. A rename or a later file may still bring
+//! the two together.
 
 use super::index::Index;
 use super::need::{has_changed_page, has_frames, is_unwritten_since, lacks_frame};

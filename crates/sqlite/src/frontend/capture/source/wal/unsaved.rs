@@ -66,7 +66,9 @@ impl Wal {
     pub(super) fn was_needed(&self, database: &dyn Handle, is_all_read: bool) -> io::Result<bool> {
         let Some(file) = self.file.as_deref() else { return Ok(false) };
         let is_own_index = self.index.end.is_some() && self.index.end == self.cursor;
-        if self.last_unsaved.map_or(Ok(false), |end| has_frames(file, end).map(|has| !has))? {
+        if let Some(end) = self.last_unsaved
+            && !has_frames(file, end)?
+        {
             return Ok(true);
         }
         Ok(match self.need {
